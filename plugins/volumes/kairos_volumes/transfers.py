@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_core import KairosError, Member, PeerId, ProtocolError, safe_name
+from kairos_sdk.errors import UnknownServiceError
 from kairos_volumes.holding.listing import pages
 from kairos_volumes.record import Record
 from kairos_volumes.settings import NAME
@@ -70,12 +71,16 @@ class _Search:
     async def ask(self, member: Member) -> None:
         me = self._parts.host.me
         is_far = bool(member.location) and not me.is_near(member)
-        with suppress(KairosError, TimeoutError):  # the machine is too old or too slow, or has just gone offline
+        try:
             async with asyncio.timeout(FAR_PATIENCE if is_far else PATIENCE), self._slots:
                 async for reply in pages(self._parts, member.peer, self._claim):
                     for value in reply["records"]:
                         self._add(member.peer, value)
-            self.complete.add(member.peer)
+        except UnknownServiceError:
+            pass  # a machine without this plugin holds no backups
+        except (KairosError, TimeoutError):  # the machine is too slow, or has just gone offline
+            return
+        self.complete.add(member.peer)
 
     def _add(self, peer: PeerId, value: object) -> None:
         with suppress(ProtocolError):  # one bad record must not hide the others

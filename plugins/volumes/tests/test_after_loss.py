@@ -8,6 +8,8 @@ from click.testing import CliRunner
 from kairos_volumes.cli import after_loss, loss_handler
 from kairos_volumes.places import Place
 
+from kairos_app.api.client import NotFoundError
+from kairos_core import ControlError
 from kairos_core.interfaces.loss import Recovery
 
 
@@ -89,3 +91,21 @@ def test_the_volume_of_an_offline_worker_is_only_named(monkeypatch, capsys):
 
 def test_a_lost_master_that_has_returned_keeps_its_volume(monkeypatch):
     assert offers_after_a_restore(monkeypatch, OFFLINE | {"is_online": True}) == []
+
+
+@pytest.mark.parametrize("has_volumes", [True, False])
+def test_a_command_fails_if_no_master_lists_the_volumes_that_the_ledger_knows_of(monkeypatch, has_volumes):
+    def listing():
+        raise ControlError("no master is online.")
+
+    def get(*_):
+        if not has_volumes:
+            raise NotFoundError("no such bucket")
+        return {"master": {"owners": ["peer"]}}
+
+    client = SimpleNamespace(listing=listing, api=SimpleNamespace(get=get))
+    monkeypatch.setattr(after_loss, "VolumeClient", lambda api, lost: client)
+    monkeypatch.setattr(after_loss, "JOIN_TIME", 0)
+    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
+    assert result.exit_code == has_volumes
+    assert ("no volume was restored: no master is online" in str(result.exception)) == has_volumes

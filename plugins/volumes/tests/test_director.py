@@ -153,6 +153,27 @@ async def test_a_restore_elsewhere_stops_if_the_present_node_has_newer_data(worl
     assert said.count("newer than the backup") == (len(NAMES) if age else 0)
 
 
+@pytest.mark.parametrize(
+    ("error", "outcome"),
+    [(TransportError("no answer"), orders.WOULD_LEAVE), (OperationError("Input/output error"), "done")],
+    ids=["it does not answer", "its disk is dead"],
+)
+async def test_a_restore_elsewhere_stops_if_the_present_node_cannot_be_asked(world, monkeypatch, error, outcome):
+    ask = world.parts.ask
+
+    async def fail_at_the_owner(peer, request):
+        if (peer, request["request"]) == (OLD.peer, "check"):
+            raise error
+        return await ask(peer, request)
+
+    world.parts.ask = fail_at_the_owner
+    monkeypatch.setattr(director, "PATIENCE", 0.5)
+    monkeypatch.setattr(target, "has_files", lambda directory: False)  # the test has one directory for both machines
+    world.change(action=orders.CHECK, is_move=False)
+    await world.direct()
+    assert {word for _, word, _ in await world.outcomes()} == {outcome}
+
+
 async def test_one_claim_does_not_keep_its_files_while_another_of_the_same_freeze_is_restored(world):
     world.change(action=orders.KEEP, is_move=False)
     world.volume_of = lambda uid: Volume(claim=uid, uid=uid, name="", freeze_group="default/db")

@@ -23,7 +23,7 @@ HOLDERS_START = 20.0
 """Seconds that the operator gives machines that may hold a newer backup to come online."""
 
 _ONLY_OLDER_BACKUPS = re.compile(
-    r"(?P<claim>\S+) has had newer data than any online machine holds: .*\n"
+    r"(?P<claim>\S+) (?:has had newer data than any online machine holds:|may have a newer backup on) .*\n"
     r" +The newest that is online, .*: kairos (?P<advice>volume restore .*)"
 )
 _ONLY_OUTSIDE = re.compile(

@@ -16,6 +16,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import say
 from kairos_core import ControlError, Snapshot
 from kairos_fleet.apply.layers import Layer
+from kairos_fleet.backup.record import Record
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
@@ -38,7 +39,7 @@ from kairos_fleet.recovery.steps import (
     stolen_keys,
 )
 from kairos_fleet.rollout.order import Order
-from kairos_sdk.text import format_age
+from kairos_sdk.text import clean, format_age
 
 VOLUMES_FOLLOW = "The volumes of lost machines are restored next, from {}. Other volumes stay as they are."
 
@@ -228,6 +229,8 @@ def _restore_backup(
             "- No backup is listed for comparison. If this file is from another cluster, all pods are replaced."
         )
     elif choice.backup is None and newest and newest.record.id != name:
+        if options.yes and not options.dry_run:
+            _require_lost_holders(session.cluster, target, newest.record, name)
         lines.append(f"- The backup {newest.record.id} is newer, but no machine that holds it answers.")
     confirm_plan(session, lines, "Restore the cluster?", options)
     if backup.path is not None:
@@ -238,6 +241,16 @@ def _restore_backup(
     else:
         hand_over(session, source, target, rollback, steps.prepare if steps else None)
     return rollback, snapshot, bool(uid) and not is_foreign
+
+
+def _require_lost_holders(cluster: Cluster, target: Machine, newest: Record, older: str) -> None:
+    """Raise ControlError if an offline machine has the newest backup, and the restore does not give it up."""
+    holders = set(map(str, newest.holders)) - lost_masters(cluster.master_peers, cluster.machines, target)
+    if names := [each.name for each in cluster.machines if each.peer in holders and not each.alive]:
+        raise ControlError(
+            f"nothing was changed, because the newest backup, {newest.id}, is only on offline machines: "
+            f"{clean(', '.join(names), 500)}. Start one, if you can. For the older backup: kairos restore {older}"
+        )
 
 
 def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine, *, is_foreign: bool) -> list[str]:

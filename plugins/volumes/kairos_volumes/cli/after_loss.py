@@ -13,9 +13,10 @@ import click
 from kairos_app.api.client import NotFoundError
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import Progress, ask
+from kairos_app.cli.signing import read_book
 from kairos_core import ControlError, KairosError, keep_old_names
 from kairos_core.interfaces.loss import Recovery
-from kairos_volumes import orders
+from kairos_volumes import orders, topics
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import Doubt
 from kairos_volumes.cli.client import JOIN_TIME, Application, VolumeClient
@@ -38,7 +39,7 @@ def restore_lost_volumes(recovery: Recovery) -> None:
     client = VolumeClient(recovery.api, lost=recovery.lost)
     if recovery.destination is None:
         _restore_all(client, _volumes(client), recovery, None)
-    elif (volumes := _wait_for_volumes(client)) is not None:
+    elif (volumes := _wait_for_volumes(client, "kairos volume restore CLAIM --from DESTINATION")) is not None:
         copy = OutsideCopy(recovery.destination)
         chosen = OutsideSource(client, copy, name=recovery.copy, before=recovery.time)
         for claim in sorted(copy.claims_of(recovery.copy) - {each["claim"] for each in volumes}):
@@ -152,8 +153,8 @@ def _command_for(plan: Plan, source: Source) -> list[str]:
     return ["kairos", "volume", "restore", first.claim, *name, *source.options]
 
 
-def _wait_for_volumes(client: VolumeClient) -> Sequence[Document] | None:
-    """Wait until a restored master lists the volumes. Return None if the agent lacks the plugin."""
+def _wait_for_volumes(client: VolumeClient, command: str) -> Sequence[Document] | None:
+    """Wait until a master lists the volumes, or advise `command`. Return None if the agent lacks the plugin."""
     progress = Progress(JOIN_TIME)
     while True:
         try:
@@ -164,7 +165,7 @@ def _wait_for_volumes(client: VolumeClient) -> Sequence[Document] | None:
             if progress.is_over:
                 raise ControlError(
                     f"no volume was restored: {str(error).rstrip('.')}. When `kairos volume list` works, run for each "
-                    "application: kairos volume restore CLAIM --from DESTINATION"
+                    f"application: {command}"
                 ) from None
             progress.report(f"Waiting for the list of volumes: {error}")
             progress.pause(2)
@@ -179,9 +180,19 @@ def _volumes(client: VolumeClient) -> Sequence[Document]:
     except NotFoundError:  # the agent lacks the plugin
         return ()
     except ControlError as error:
+        if _has_had_volumes(client):
+            return _wait_for_volumes(client, "kairos volume restore CLAIM") or ()
         click.echo(f"The volumes were not checked: {error} See: kairos volume list", err=True)
         return ()
     return volumes
+
+
+def _has_had_volumes(client: VolumeClient) -> bool:
+    """Return True if a master has published that the cluster has volumes. Raises ControlError."""
+    try:
+        return bool(client.api.get("ledger", topics.VOLUMES))
+    except NotFoundError:
+        return False
 
 
 def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | None:
@@ -231,6 +242,8 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool,
     if not (is_needed_empty or any(source.of(application).values())):
         if volume["mode"] != "no" and (reason := source.explain_absence(claim)):
             raise ControlError(reason)
+        if volume["mode"] != "no" and (absent := source.absent_holders(volume, None)) and _takes_backups(client):
+            raise ControlError(f"{claim} may have a backup on {', '.join(absent)}. Start each machine, if you can")
         print_line("No online machine has a backup of it.")
         return None
     names = _backups_to_name(application, source) if replaces else []
@@ -250,6 +263,11 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool,
         carry_out(client, source.serve(plan, stack), WAIT, yes=yes)
     wait_until_scheduled(client, plan)
     return plan
+
+
+def _takes_backups(client: VolumeClient) -> bool:
+    """Return False if the cluster has no operator key to encrypt backups for, or if they are turned off."""
+    return read_book(client.api) is not None and client.signed_value("enable", "") is not False
 
 
 def _backups_to_name(application: Application, source: Source) -> list[str]:

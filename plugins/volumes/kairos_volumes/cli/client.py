@@ -18,7 +18,7 @@ from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, ProtocolError, keep_old_names, unseal
+from kairos_core import ControlError, PeerId, ProtocolError, keep_old_names, safe_name, unseal
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document, read_backups
 from kairos_volumes.places import Place
@@ -28,6 +28,9 @@ keep_old_names(__name__)
 
 JOIN_TIME = 150.0
 """Seconds to wait for a joining node. The masters may take 120 to give a restored Node to its new machine."""
+
+MIN_EXPIRED_ABSENCE = 18 * 3600
+"""Seconds for which a machine has been offline, at least, when its entries expire: a day, less their renewal time."""
 
 LONG_WAIT = 60.0
 """Seconds after which a command asks the master less often, because its questions may share a slow line."""
@@ -183,6 +186,23 @@ class VolumeClient:
             self.silent += new
             warning = f"Warning: some backups may not be listed, because {', '.join(new)} did not answer in full."
             click.echo(printable(warning), err=True)
+
+    def absent_holders(self, volume: Document, newest: Backup | None) -> list[str]:
+        """Return the names of the machines that may have a later backup than `newest`, and could not be asked.
+
+        The volume's own machine, and those that the operator has given up, do not count.
+        """
+        given_up = {*self._lost, volume["machines"].partition(",")[0]}
+        # A machine that the ledger has forgotten was off for so long that it cannot have a recent backup.
+        is_old = newest is None or time.time() - newest.record.time > MIN_EXPIRED_ABSENCE
+        names = []
+        for row in self.api.status()["machines"]:
+            name = safe_name(row["name"], PeerId.parse(row["peer"]))
+            if row["kind"] != "node" or row["peer"] in given_up or row.get("state") == "removed":
+                continue
+            if name in self.silent or (not row["alive"] and (name in self.offline or is_old)):
+                names.append(name)
+        return sorted(names)
 
     def orders(self, purpose: str) -> Callable[[str, str, object], None]:
         """Return a function that signs and sends an order, given its kind, its claim and its value."""

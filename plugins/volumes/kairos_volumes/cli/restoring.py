@@ -19,7 +19,7 @@ from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.backing_up import claim_argument, require_not_cancelled, take_backups
 from kairos_volumes.cli.cancelling import announced
-from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_on
+from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, is_named, is_on
 from kairos_volumes.cli.client import Application, VolumeClient, parse_claim, password_of
 from kairos_volumes.cli.directing import can_ask, carry_out, start, wait_for_pods
 from kairos_volumes.cli.new_claims import provide_claim
@@ -104,7 +104,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     options = _options(source, into=into, only=only)
     try:
         if into is None or into == claim:
-            plan = choose_plan(client.application(claim), source, names, node, yes=yes, only=only)
+            application = client.application(claim)
+            plan = choose_plan(application, source, names, node, yes=yes, only=only, keep_existing=keep_existing)
         else:
             chosen = _backup_for_a_copy(client, claim, _require_backups(source, claim), backup)
             application = _destination(client, into, chosen, node, yes=yes)
@@ -175,7 +176,14 @@ def _options(source: Source, *, into: str | None, only: bool) -> list[str]:
 
 
 def choose_plan(  # noqa: PLR0913 - the options of the command
-    application: Application, source: Source, names: Sequence[str], node: str | None, *, yes: bool, only: bool = False
+    application: Application,
+    source: Source,
+    names: Sequence[str],
+    node: str | None,
+    *,
+    yes: bool,
+    only: bool = False,
+    keep_existing: bool = False,
 ) -> Plan:
     """Plan the restore of an application. Ask which backup is meant, if that is doubtful. Raises ControlError."""
     volume = application.volume
@@ -184,7 +192,8 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
         _require_backups(source, volume["claim"])
     while True:
         try:
-            return plan_restore(application, backups, names, node, only=only)
+            plan = plan_restore(application, backups, names, node, only=only)
+            _require_all_holders(plan.decided(orders.KEEP) if keep_existing else plan, source, names)
         except Doubt as doubt:
             if doubt.common and isinstance(source, OutsideSource) and doubt.common.record.id not in names:
                 # The last run of the copy has missed one claim. A database needs all of them from one moment.
@@ -194,6 +203,20 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
                 names = [*names, _ask_which(doubt)]
             else:
                 raise
+        else:
+            return plan
+
+
+def _require_all_holders(plan: Plan, source: Source, names: Sequence[str]) -> None:
+    """Raise Doubt if a backup was chosen as the newest, although a machine that may have a newer one is absent."""
+    named = [item for item in plan.items if item.backup and any(is_named(item.backup, name) for name in names)]
+    decided = {each["claim"] for item in named for each in plan.application.frozen_with(item.volume)}
+    for item in plan.items:
+        if item.backup is None or item.claim in decided or item.action == orders.KEEP:
+            continue
+        if absent := source.absent_holders(item.volume, item.backup):
+            reason = f"{item.claim} may have a newer backup on {', '.join(absent)}. Start each machine, if you can"
+            raise Doubt(item.claim, reason, {"The newest that is online": item.backup})
 
 
 def _ask_which(doubt: Doubt) -> str:

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import ControlError
-from kairos_volumes.catalog.backups import Backup, format_time, taken_by
+from kairos_volumes.catalog.backups import Backup, Document, format_time, taken_by
 from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.export import exported_backups, uploaded
 from kairos_volumes.cli.outside_copy import OutsideCopy
@@ -43,6 +43,10 @@ class Source:
             f"no online machine has a backup of {claim}, but the copy outside the cluster has one from "
             f"{format_time(copied.time)}. To restore it: kairos volume restore {claim} --from DESTINATION"
         )
+
+    def absent_holders(self, volume: Document, newest: Backup | None) -> list[str]:
+        """Return the names of the machines that may have a newer backup of a volume, and could not be asked."""
+        return [] if volume["report"] else self._client.absent_holders(volume, newest)
 
     def of(self, application: Application) -> dict[str, list[Backup]]:
         """Return the backups of each claim of an application."""
@@ -82,6 +86,9 @@ class ExportSource(Source):
 
     def explain_absence(self, claim: str) -> str:
         return f"{self._directory} has no complete backup of {claim}. Name the directory of: kairos volume export"
+
+    def absent_holders(self, volume: Document, newest: Backup | None) -> list[str]:
+        return []  # an export is expected to be older
 
     def _upload(self, record: Record, stack: ExitStack) -> None:
         stack.enter_context(uploaded(self._client, record, self._repositories[record]))
@@ -131,6 +138,9 @@ class OutsideSource(Source):
                 f"To restore its earliest, from {format_time(first.date)}: {command}"
             )
         return self._copy.explain_absence(claim)
+
+    def absent_holders(self, volume: Document, newest: Backup | None) -> list[str]:
+        return []  # the operator names the copy because the machines are lost
 
     def serve(self, plan: Plan, stack: ExitStack) -> Plan:
         if records := [each.backup.record for each in plan.items if each.backup and not each.backup.holders]:

@@ -340,15 +340,26 @@ class Director:
         return True
 
     async def _check_owner(self, switch: Switch) -> None:
-        """Raise Refused if the machine that has the volume now reports newer data."""
-        found = ""
-        with suppress(KairosError, ValueError, TimeoutError):  # its disk may be dead, which is why it is restored
+        """Raise Refused if the machine that has the volume now reports newer data, or is online and does not answer."""
+        host = self._parts.host
+        try:
             owner = PeerId.parse(switch.owners[0])
-            if self._parts.host.is_online(owner):
-                async with asyncio.timeout(PATIENCE):
-                    found = clean((await self._call(owner, "check", switch.order)).get("found"), 200)
+        except ValueError:
+            return
+        if not host.is_online(owner):
+            return
+        place = f"{switch.order.path} on {self._parts.name_of(owner)}"
+        try:
+            async with asyncio.timeout(PATIENCE):
+                found = clean((await self._call(owner, "check", switch.order)).get("found"), 200)
+        except (OutageError, TimeoutError):
+            if host.is_online(owner):
+                reason = f"{place} may have data that is newer than the backup: the check has not ended in time"
+                raise Refused(reason, orders.WOULD_LEAVE) from None
+            return
+        except KairosError:  # its disk may be dead, which is why it is restored
+            return
         if found:
-            place = f"{switch.order.path} on {self._parts.name_of(owner)}"
             raise Refused(f"{place} has data that is newer than the backup: {found}", orders.WOULD_LEAVE)
 
     def _restored(self, switch: Switch, node: Object) -> Object:
