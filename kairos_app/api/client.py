@@ -41,7 +41,7 @@ from kairos_core.system import IS_LINUX
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["ApiClient", "Contact", "NotFoundError"]
+__all__ = ["ApiClient", "Contact", "NoAnswerError", "NotFoundError"]
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 

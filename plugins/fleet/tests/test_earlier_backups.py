@@ -13,6 +13,7 @@ from kairos_fleet.backup.policy import RECENT
 from kairos_fleet.cli import lost_backups
 from kairos_fleet.routes import _document
 
+from kairos_app.api.client import NoAnswerError
 from kairos_core import ClusterInfo, ControlError, Identity, PeerId
 from kairos_core.interfaces.loss import Loss
 
@@ -110,7 +111,7 @@ async def test_a_removal_waits_only_while_a_master_is_fetching_and_names_what_is
 
 def test_a_removal_stops_if_the_backups_cannot_be_checked() -> None:
     def get(*_):
-        raise ControlError("it is busy.")
+        raise NoAnswerError("it is busy.")
 
     with pytest.raises(ControlError, match=r"could not be checked: it is busy\. .*--force"):
         lost_backups.wait_for_master(SimpleNamespace(get=get), Loss(api=None, peer=str(PeerId(bytes(32)))))

@@ -6,7 +6,7 @@ import pytest
 from click.testing import CliRunner
 from kairos_images.cli import before_loss, loss_handler
 
-from kairos_app.api.client import NotFoundError
+from kairos_app.api.client import NoAnswerError
 from kairos_app.cli import progress
 from kairos_core import ControlError
 
@@ -53,8 +53,8 @@ def test_nothing_is_removed_if_a_copy_fails_or_takes_too_long(run):
     assert "still copying" in run([COPYING, COPYING], "--wait=0")
 
 
-@pytest.mark.parametrize(("error", "code"), [(ControlError("it is busy."), 1), (NotFoundError("no such route"), 0)])
-def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_plugin(monkeypatch, error, code):
+@pytest.mark.parametrize(("error", "code"), [(NoAnswerError("it is busy."), 1), (ControlError("no such job"), 0)])
+def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeypatch, error, code):
     def get(_):
         raise error
 

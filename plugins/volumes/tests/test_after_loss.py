@@ -103,7 +103,7 @@ def test_a_command_fails_if_no_master_lists_the_volumes_that_the_ledger_knows_of
             raise NotFoundError("no such bucket")
         return {"master": {"owners": ["peer"]}}
 
-    client = SimpleNamespace(listing=listing, api=SimpleNamespace(get=get))
+    client = SimpleNamespace(listing=listing, backups=list, api=SimpleNamespace(get=get))
     monkeypatch.setattr(after_loss, "VolumeClient", lambda api, lost: client)
     monkeypatch.setattr(after_loss, "JOIN_TIME", 0)
     result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])

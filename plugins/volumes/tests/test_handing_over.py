@@ -7,7 +7,7 @@ from click.testing import CliRunner
 from kairos_volumes.cli import handing_over, loss_handler
 from kairos_volumes.orders import PlannedMove
 
-from kairos_app.api.client import NotFoundError
+from kairos_app.api.client import NoAnswerError
 from kairos_app.cli import progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
@@ -108,8 +108,8 @@ def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, m
     assert run([DONE], activities=[[]]) == ("", "")  # its command was killed
 
 
-@pytest.mark.parametrize(("error", "code"), [(ControlError("it is busy."), 1), (NotFoundError("no such route"), 0)])
-def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_plugin(monkeypatch, error, code):
+@pytest.mark.parametrize(("error", "code"), [(NoAnswerError("it is busy."), 1), (ControlError("no such job"), 0)])
+def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeypatch, error, code):
     def post(*_):
         raise error
 

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 import click
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, KairosError, PeerId
@@ -43,9 +43,9 @@ def wait_for_master(client: ApiClient, loss: Loss) -> None:
         try:
             is_fetching = _is_master_fetching(client, loss.peer)
             backups = BackupClient(client).listing() if is_fetching or has_waited else []
-        except NotFoundError:  # the agent lacks the plugin
-            return
         except KairosError as error:
+            if not (has_waited or isinstance(error, NoAnswerError)):
+                return  # the agent lacks the plugin or its job, and the plan has said so
             raise ControlError(
                 "nothing was removed, because the backups of the cluster that it holds could not be checked: "
                 f"{str(error).rstrip('.')}. To remove it without them: kairos node remove {loss.peer[-8:]} --force"

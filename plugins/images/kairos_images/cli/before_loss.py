@@ -7,7 +7,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, keep_old_names
@@ -48,10 +48,10 @@ def wait_for_copies(loss: Loss) -> None:
     peer = loss.peer
     try:
         references = {row["reference"] for row in _held_only_by(client, peer) if row["copying"]}
-    except NotFoundError:  # the agent lacks the plugin
-        return
-    except ControlError as error:
+    except NoAnswerError as error:
         raise _refusal(peer, f"the images that it holds could not be checked: {str(error).rstrip('.')}") from None
+    except ControlError:  # the agent lacks the plugin or its job, and the plan has said so
+        return
     progress = Progress(loss.timeout)
     while references and (rows := [row for row in _held_only_by(client, peer) if row["reference"] in references]):
         if failed := [row for row in rows if not row["copying"]]:

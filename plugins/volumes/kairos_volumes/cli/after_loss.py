@@ -10,10 +10,9 @@ from dataclasses import replace
 
 import click
 
-from kairos_app.api.client import NotFoundError
+from kairos_app.api.client import NoAnswerError, NotFoundError
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import Progress, ask
-from kairos_app.cli.signing import read_book
 from kairos_core import ControlError, KairosError, keep_old_names
 from kairos_core.interfaces.loss import Recovery
 from kairos_volumes import orders, topics
@@ -188,11 +187,16 @@ def _volumes(client: VolumeClient) -> Sequence[Document]:
 
 
 def _has_had_volumes(client: VolumeClient) -> bool:
-    """Return True if a master has published that the cluster has volumes. Raises ControlError."""
+    """Return True if a master has published that the cluster has volumes, and the agent runs this plugin's job."""
     try:
-        return bool(client.api.get("ledger", topics.VOLUMES))
-    except NotFoundError:
+        if not client.api.get("ledger", topics.VOLUMES):
+            return False
+        client.backups()  # this needs the job, but no master
+    except NoAnswerError:
+        return True
+    except ControlError:
         return False
+    return True
 
 
 def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | None:
@@ -267,7 +271,7 @@ def _offer(client: VolumeClient, volume: Document, source: Source, *, yes: bool,
 
 def _takes_backups(client: VolumeClient) -> bool:
     """Return False if the cluster has no operator key to encrypt backups for, or if they are turned off."""
-    return read_book(client.api) is not None and client.signed_value("enable", "") is not False
+    return client.api.get("orders")["operator"] is not None and client.signed_value("enable", "") is not False
 
 
 def _backups_to_name(application: Application, source: Source) -> list[str]:

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
 from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
@@ -63,7 +63,12 @@ def _plan(client: ApiClient, loss: Loss) -> Document | None:
     except NotFoundError:  # the agent lacks the plugin, or is older
         return None
     except ControlError as error:
-        return {"state": "unreachable", "reason": str(error), "only": [], "is_unchecked": True}
+        return {
+            "state": "unreachable",
+            "reason": str(error),
+            "only": [],
+            "is_unchecked": isinstance(error, NoAnswerError),
+        }
 
 
 def _require_no_transfer(client: ApiClient, peer: str) -> None:
