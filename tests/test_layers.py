@@ -34,7 +34,7 @@ LAYERS = {
     "kairos_core": "errors version deprecation settings model older_agents yaml net crypto ledger gossip trust "
     "config interfaces hookspecs cluster health node system host kubernetes registry runtime agent",
     "kairos_sdk": "errors text http_status findings offsite_settings offsite_owner system transfers host peers "
-    "probing kernel firewall overlay service blobs offsite datastore kubernetes engine",
+    "probing kernel service firewall overlay blobs offsite datastore kubernetes engine",
     "kairos_app": "health kubeconfig load_balancer doctor install control api cli builtin",
 }
 """From the lowest to the highest. A package may import those before it."""

@@ -16,16 +16,21 @@ from kairos_core.host.lan_interfaces import is_hardware
 from kairos_core.host.netlink import interfaces
 from kairos_core.model import NodePlan, Preview
 from kairos_core.registry.registry import PluginRegistry
+from kairos_sdk.firewall.boot_service import BootService
 from kairos_sdk.firewall.rules import TABLE, PortFilter
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import delete_table
 
-__all__ = ["CHECK_INTERVAL", "MARKER", "check_interval", "remove_port_filter", "with_interfaces"]
+__all__ = ["BOOT_SERVICE", "CHECK_INTERVAL", "MARKER", "check_interval", "remove_port_filter", "with_interfaces"]
 
 logger = logging.getLogger(__name__)
 
 MARKER = "firewall"
 """A file in the state directory: the table may be loaded. Without it, nft is never run to clean up."""
+
+BOOT_SERVICE = "kairos-firewall"
+"""The service that loads the table at boot."""
 
 CHECK_INTERVAL = 30.0
 """Seconds between two reads of the interfaces and addresses that the rules name."""
@@ -60,10 +65,15 @@ def check_interval(ports: PortFilter) -> float:
 
 
 async def remove_port_filter(state: Path) -> list[str]:
-    """Delete the nftables table if the agent of this state directory loaded it. Return a list of the steps done.
+    """Delete the nftables table and its boot service, if the agent of this state directory has set them up.
 
-    Raises KairosError.
+    Return a list of the steps done. Raises KairosError.
     """
+    done = await _remove_table(state)
+    return done + await finish_in_thread(BootService(BOOT_SERVICE).remove, state / MARKER)
+
+
+async def _remove_table(state: Path) -> list[str]:
     marker = state / MARKER
     if not os.access(marker, os.F_OK):  # also False if this user cannot read the directory
         return []

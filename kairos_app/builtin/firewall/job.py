@@ -12,8 +12,16 @@ from pathlib import Path
 from kairos_core import Finding, Job, JobHost, NetworkError, Role
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
 from kairos_sdk.engine.foreign import wait_while_foreign
+from kairos_sdk.firewall.boot_service import BootService
 from kairos_sdk.firewall.open_tunnels import OpenTunnels
-from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, MARKER, check_interval, remove_port_filter, with_interfaces
+from kairos_sdk.firewall.port_filter import (
+    BOOT_SERVICE,
+    CHECK_INTERVAL,
+    MARKER,
+    check_interval,
+    remove_port_filter,
+    with_interfaces,
+)
 from kairos_sdk.firewall.rules import INSTALL_NFT, TABLE, PortFilter, examine_bindings
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
@@ -30,7 +38,8 @@ TUNNEL_INTERVAL = 2.0
 class PortFilterJob(Job):
     """Blocks Kubernetes' ports outside the VPN. The rules cover all possible roles, so they load before Kubernetes.
 
-    The nftables table stays if the agent exits while Kubernetes keeps running.
+    The nftables table stays if the agent exits while Kubernetes keeps running. Once the node has a role, the
+    init system also loads the table at boot.
     """
 
     def __init__(self, config: object = None, plugins: object = None) -> None:
@@ -75,12 +84,13 @@ class PortFilterJob(Job):
             if wanted.is_effective and host.engine and await host.engine.foreign_kubernetes():
                 await self._unload(host.state_directory)  # its nodes and its users are outside the VPN
                 await wait_while_foreign(host)
+            boot = BootService(BOOT_SERVICE) if role else None
             while host.me.role == role:
                 interval = TUNNEL_INTERVAL if wanted.inbound.has_custom_cni else check_interval(wanted)
-                await self._ensure(wanted, host.state_directory)
+                await self._ensure(wanted, host.state_directory, boot)
                 await _wait_for_role_change(host, role, interval)
 
-    async def _ensure(self, wanted: PortFilter, state: Path) -> None:
+    async def _ensure(self, wanted: PortFilter, state: Path, boot: BootService | None) -> None:
         if not wanted.is_effective:
             await self._unload(state)
             return
@@ -88,9 +98,12 @@ class PortFilterJob(Job):
         if wanted.inbound.has_custom_cni:
             self._tunnels = self._tunnels or OpenTunnels(state, wanted.interface)
             wanted = replace(wanted, open_tunnels=await finish_in_thread(self._tunnels.find))
-        if await self._load(wanted.script(lan_addresses(), default_interface()), state):
+        script = wanted.script(lan_addresses(), default_interface())
+        if await self._load(script, state):
             logger.info("firewall: %s", wanted)
         self._loaded = wanted
+        if boot:
+            await boot.save(script, state / MARKER)
 
     async def _unload(self, state: Path) -> None:
         self._kernel.want("firewall", DesiredState())

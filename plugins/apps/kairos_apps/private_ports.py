@@ -16,6 +16,7 @@ from pathlib import Path
 from kairos_apps.listing import PRIVATE_PORTS, SERVICE_PORTS, WEB_PORTS, responsible_master
 from kairos_core import Inbound, JobHost, NetworkError
 from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
+from kairos_sdk.firewall.boot_service import BootService
 from kairos_sdk.firewall.port_filter import check_interval, with_interfaces
 from kairos_sdk.firewall.rules import POD_INTERFACES, PortFilter, format_chains
 from kairos_sdk.host.blocking import finish_in_thread
@@ -25,6 +26,7 @@ from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
 TABLE = "inet kairos_apps"
+BOOT_SERVICE = "kairos-private-apps"
 
 ALL_NODE_PORTS = "30000-32767"
 """Kubernetes' default range. It stays open until a master lists the Services of the type NodePort: 0.3.0 does not."""
@@ -97,6 +99,7 @@ async def keep_ports_closed(host: JobHost) -> None:
     if not cluster.interface:
         raise NetworkError("p2p.apps.private is on, but Kubernetes does not use the VPN. Remove the setting")
     kernel = KernelReconciler()
+    boot = BootService(BOOT_SERVICE)
     try:
         async with kernel.running():
             while True:
@@ -115,6 +118,7 @@ async def keep_ports_closed(host: JobHost) -> None:
                 await kernel.load_tables()
                 if reason := kernel.table_failures.get(TABLE):
                     raise NetworkError(f"p2p.apps.private is on, but the ports are open: {reason}. Install nftables")
+                await boot.save(table, record)
                 await _wait_for_other_ports(host, listed, interval)
     finally:
         if not host.is_needed:
@@ -150,7 +154,8 @@ async def _wait_for_other_ports(host: JobHost, listed: object, seconds: float) -
 
 
 def open_ports() -> list[str]:
-    """Delete the table, and return a line if it existed."""
-    if not remove_table(TABLE):
-        return []
-    return [f"removed the nftables table {TABLE}: the applications are no longer restricted to the VPN"]
+    """Delete the table and its boot service, and return the steps done. Raises ServiceError."""
+    done = []
+    if remove_table(TABLE):
+        done.append(f"removed the nftables table {TABLE}: the applications are no longer restricted to the VPN")
+    return done + BootService(BOOT_SERVICE).remove()
