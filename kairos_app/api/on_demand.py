@@ -6,7 +6,7 @@ Commands and a bridge that was started on demand share these files in its run di
     alive.lock   held by the bridge until its process ends
     users.lock   touched by each command that needs the bridge, and shared by those that still run
     bridge.json  the bridge's version, and the path and digest of its cloud-config
-    searching    exists while the bridge has no contact with a node; contains the reason to expect one, if any
+    searching    exists until the bridge has the ledger of a node; contains the reason to expect that, if any
     waited       touched by each command that has waited in vain for that contact
     stop         asks the bridge to stop. A busy bridge refuses by deleting it, unless it contains "now"
 """
@@ -138,8 +138,8 @@ class ClusterBridge(OnDemandBridge):
     def wait_for_nodes(self, timeout: float, listed_timeout: float = 0.0) -> bool:
         """Wait until the bridge has contact with a node. Return False after `timeout` seconds.
 
-        While the bridge expects an answer from members that the DHT lists, wait for up to `listed_timeout` seconds, and
-        say why on standard error.
+        While the bridge expects an answer from members that the DHT lists, or receives the ledger, wait for up to
+        `listed_timeout` seconds, and say why on standard error.
         """
         began = time.monotonic()
         if self._has_just_given_up():

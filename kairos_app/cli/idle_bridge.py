@@ -14,11 +14,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from kairos_app.api.on_demand import IDLE_VARIABLE, hold, is_held
+from kairos_app.api.on_demand import IDLE_VARIABLE, QUIET_TIME, hold, is_held
 from kairos_app.api.server import Served
+from kairos_app.control.machine_contact import catch_up
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
-from kairos_core.errors import ConfigError
+from kairos_core.errors import ConfigError, StoreError
 from kairos_core.host.files import write_whole
 from kairos_core.interfaces.job import Member
 from kairos_core.ledger.buckets import ORDERS, Policy, policy_of
@@ -141,6 +142,7 @@ class IdleBridge:
         host = self._node.job_host
         while True:
             await self._search()
+            await self._catch_up()
             members = self._node.driver.gossip.membership.alive()
             roll_call = ROLL_CALL if any(map(self._node.lan.has_member, members)) else REMOTE_ROLL_CALL
             await self._call_roll(roll_call)
@@ -154,11 +156,28 @@ class IdleBridge:
         while not self._has_contact():
             if (reason := self._node.reconciler.search_reason) != written:
                 written = reason
-                with suppress(OSError):
-                    await finish_in_thread(write_whole, self._directory / "searching", reason.encode())
+                await self._explain_wait(reason)
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK):
                     await self._node.job_host.wait_until(self._has_contact)
+
+    async def _catch_up(self) -> None:
+        """Fetch the whole ledger, because a node counts as alive once its own entry has arrived."""
+
+        async def explain() -> None:
+            await asyncio.sleep(QUIET_TIME)
+            await self._explain_wait("a node has answered, and is sending the cluster's state")
+
+        async with asyncio.TaskGroup() as tasks:
+            explaining = tasks.create_task(explain())
+            with suppress(StoreError):  # the node reports a full disk by itself
+                await catch_up(self._node)
+            explaining.cancel()
+
+    async def _explain_wait(self, reason: str) -> None:
+        """Commands wait longer if there is a reason."""
+        with suppress(OSError):
+            await finish_in_thread(write_whole, self._directory / "searching", reason.encode())
 
     async def _call_roll(self, timeout: float) -> None:
         """Wait until all nodes count as alive, including those that only another member reaches.

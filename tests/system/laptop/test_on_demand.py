@@ -212,3 +212,20 @@ async def test_each_cluster_has_its_own_bridge_and_only_those_started_on_demand_
     assert "home-1" in (await laptop.sh("kairos status --cluster home")).stdout
     assert own.is_running
     assert len(await pids(laptop)) == 1
+
+
+@pytest.mark.thorough
+async def test_the_command_that_starts_a_bridge_reads_the_whole_ledger_on_a_slow_link(lab, laptop):
+    node = await add_cluster(lab, laptop, "kairos")
+    fill = (
+        "import os; from kairos_app.api.client import ApiClient; client = ApiClient()\n"
+        "for number in range(200): client.put(os.urandom(1500).hex(), 'ledger', 'values', str(number))"
+    )
+    await node.run(sys.executable, "-c", fill)
+    await node.run(
+        "tc", "qdisc", "add", "dev", "eth0", "root", "tbf", "rate", "1500kbit", "burst", "4k", "limit", "60k"
+    )
+
+    first = await laptop.sh("kairos ledger get values")
+
+    assert first.stdout == (await node.run("kairos", "ledger", "get", "values")).stdout
