@@ -83,6 +83,7 @@ class Deployment:
         self._inventories: list[object] = []  # of the masters
         self._k3s_choices = options.choices
         self._incomplete: list[Machine] = []  # chosen once, because a status can change during the run
+        self._blank: list[Machine] = []  # those of them that lack Kairos
         self._cgroups = MemoryCgroups(is_allowed=options.enable_cgroup, timeout=options.timeout)
         self._masters = Masters(machines, is_automatic=options.has_automatic_masters)
 
@@ -102,6 +103,7 @@ class Deployment:
             masters = await self._masters.recommend(engine, self._nodes, may_ask=not options.yes)
             choices = replace(choices, masters=masters)
         self._incomplete = [machine for machine in self._machines if _is_incomplete(machine, existing)]
+        self._blank = [machine for machine in self._incomplete if not is_installed(machine)]
         await self._find_archives()
         config = existing or await self._create_config(choices)
         for warning in config.summary.warnings:
@@ -219,7 +221,11 @@ class Deployment:
             print_lines(advise(await bridge.get("fleet/masters"), obstacles, bridge.shell_command))
 
     async def _find_archives(self) -> None:
-        await self._kairos.prepare_for(self._machines if self._options.update else self._incomplete)
+        await self._kairos.prepare_for([machine for machine in self._machines if self._gets_kairos(machine)])
+
+    def _gets_kairos(self, machine: Machine) -> bool:
+        """A machine that only lacks k3s keeps its Kairos, as the other machines do."""
+        return self._options.update or machine in self._blank
 
     async def _create_config(self, choices: Choices) -> ConfigFile:
         if choices.engine in (None, "k3s"):
@@ -291,7 +297,8 @@ class Deployment:
         deployed.record(
             {each.name: config.text for each in self._machines if each.facts.files.get(CONFIG) == config.text}
         )
-        confirm_replacements(changing, config, self._kairos, deployed, yes=self._options.yes)
+        replaced = [machine for machine in changing if self._gets_kairos(machine)]
+        confirm_replacements(replaced, config, self._kairos, deployed, yes=self._options.yes)
 
     async def _stage(
         self, machines: Sequence[Machine], config: ConfigFile, k3s: K3sSupply, *, has_cluster: bool
@@ -301,7 +308,10 @@ class Deployment:
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
 
         async def stage(machine: Machine) -> None:
-            await self._kairos.stage(machine, agreed_plugins(self._inventories, "omitted_plugins"))
+            if self._gets_kairos(machine):
+                await self._kairos.stage(machine, agreed_plugins(self._inventories, "omitted_plugins"))
+            else:
+                await machine.stage_without_kairos()
             if (wanted := agreed_plugins(self._inventories, "plugins")) and not is_installed(machine):
                 await machine.warn_of_missing_plugins(wanted)
             files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."

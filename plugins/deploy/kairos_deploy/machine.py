@@ -163,6 +163,10 @@ class Machine:
             if report.has("failed-self-test"):
                 raise SelfTestError(report)
 
+    async def stage_without_kairos(self) -> None:
+        """Prepare the staging directory for other files. A Kairos that an interrupted run has left there is deleted."""
+        await self.ssh.step("begin", "none")
+
     async def warn_of_missing_plugins(self, wanted: Collection[str]) -> None:
         """Print a warning if the staged Kairos lacks some of these distributions."""
         with suppress(ValueError, LookupError, TypeError, AttributeError):  # `validate` reports a broken Kairos

@@ -45,7 +45,7 @@ has_kairos() { [ -f "$(installed_program)" ]; }
 installed_kairos() { "$(installed_program)" "$@"; }
 
 staged_kairos() {
-    if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else "$ROOT/current/bin/kairos" "$@"; fi
+    if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else installed_kairos "$@"; fi
 }
 
 # Lets this step finish even if the connection breaks. So it first waits for such a step of an interrupted run.
@@ -569,7 +569,7 @@ install_staged() {
         echo "$target" >>"$STAGE/installing"
         cp -p "$file" "$target.new" && sync "$target.new" && mv "$target.new" "$target" || return
     done
-    "$ROOT/current/bin/kairos" install >/dev/null || return
+    installed_kairos install >/dev/null || return
     if $had_service; then service_control restart; fi
 }
 

@@ -125,6 +125,27 @@ async def test_one_command_turns_a_blank_machine_into_a_cluster(site):
     assert re.findall(r"^(\S+) +Ready\b", (await site.sh("kubectl get nodes")).stdout, re.MULTILINE) == ["node"]
 
 
+@pytest.mark.thorough
+async def test_a_machine_that_has_failed_to_get_k3s_gets_that_and_keeps_its_kairos(site):
+    machine = await site.add("one")
+    site.publish_fake_k3s()
+    await site.sh("kairos deploy one")
+    lose_k3s = """
+        systemctl stop kairos k3s
+        rm -r /usr/local/bin/k3s /opt/kairos/k3s /etc/kairos/kairos_k3s.yaml
+        echo 99.0.0-other > /opt/kairos/current/BUILD
+        systemctl start kairos
+        until kairos status --json | grep -Eq '"(engine|phase)": "failed"'; do sleep 1; done
+    """
+    await machine.run("sh", "-ec", lose_k3s, timeout=120)
+
+    result = await site.sh("kairos deploy one --yes --bring-k3s")  # the cluster still lists the lost files
+
+    assert "copying k3s" in result.stdout
+    assert "copying Kairos" not in result.stdout
+    assert (await machine.run("cat", "/opt/kairos/current/BUILD")).stdout == "99.0.0-other\n"
+
+
 async def test_deploy_changes_nothing_if_machines_do_not_meet_the_requirements(site):
     shims = {
         "riscv": ("uname", '[ "$1" = -m ] && echo riscv64 || echo Linux'),
