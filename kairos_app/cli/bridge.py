@@ -124,6 +124,8 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     plugins = load_plugins()
     agent = LocalAgent.find()
     config = read_operator_config("bridge", given, _flag_settings(given, plugins, agent), plugins)
+    if agent:
+        config = agent.as_peer_in(config, lambda: _documents(given["paths"]), plugins)
     plugins = plugins.without_disabled(config)
     run_dir = make_run_directory(run_dir or (BRIDGE_RUN if agent and agent.status else None))
     if not given["on_demand"]:

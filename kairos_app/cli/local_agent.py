@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
@@ -12,11 +13,12 @@ from typing import TYPE_CHECKING, Any
 from kairos_app.api.client import ApiClient
 from kairos_app.api.status import StatusDocument
 from kairos_core.deprecation import keep_old_names
-from kairos_core.errors import ControlError
+from kairos_core.errors import ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
+    from kairos_core.registry.registry import PluginRegistry
 
 AGENT_SOCKET = Path("/run/kairos/api.sock")
 AGENT_IDENTITY = Path("/var/lib/kairos/identity")
@@ -62,6 +64,31 @@ class LocalAgent:
             free = next(name for number in count(1) if (name := f"kairos{number}") not in taken)
             own["vpn"] = {"port": 0, "interface": free, **p2p.get("vpn", {})}
         return {"hostname": plain_hostname(f"bridge-{socket.gethostname()}"), "p2p": {**p2p, **own}}
+
+    def as_peer_in(
+        self, config: Config, read_files: Callable[[], Sequence[tuple[str, str]]], plugins: PluginRegistry
+    ) -> Config:
+        """Add the agent's loopback address to a bridge's peers, so that the bridge reaches it without any network.
+
+        `read_files` returns the bridge's files. They give the agent's port if this user cannot read the agent's own.
+        """
+        from kairos_app.install.machine_config import agent_documents
+        from kairos_core.agent.assembly import network_block
+        from kairos_core.model import Address
+        from kairos_core.registry.builtin_names import USUAL_PORT
+        from kairos_core.registry.configuration import parse_with_plugins
+
+        if self.status is not None and not self.is_in_network_of(config):
+            return config
+        port = None
+        for read in (agent_documents, read_files):
+            with suppress(KairosError):
+                if found := read():
+                    settings = parse_with_plugins(found, plugins, allow_missing=True).settings
+                    port = getattr(settings.get("p2p.transport"), "port", None)
+                    break
+        p2p = network_block(config)
+        return replace(config, p2p=replace(p2p, peers=(*p2p.peers, Address("127.0.0.1", port or USUAL_PORT))))
 
     def is_in_network_of(self, config: Config) -> bool:
         """Return True if the agent runs, and is a member of the network that `config` names."""

@@ -28,7 +28,7 @@ def examine_absent_nodes(it: Situation, lan: Lan, entries: Mapping[PeerId, Mappi
 
 def examine_seeds(lan: Lan, seeds: Sequence[Address], *, is_bridge: bool) -> Iterator[Finding]:
     """Report, on a machine that knows no other node, that it lacks the IP version of all addresses in `p2p.peers`."""
-    hosts = [seed.host for seed in seeds if seed.host not in lan.hosts]
+    hosts = [seed.host for seed in seeds if seed.host not in (*lan.hosts, "127.0.0.1")]
     if hosts and all(has_no_common_version(lan, versions_of([host]), [host]) for host in hosts):
         missing = 6 if 4 in lan.versions else 4
         message = f"no machine answers: p2p.peers has only IPv{missing} addresses, and this machine has no IPv{missing}"

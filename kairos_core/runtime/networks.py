@@ -65,6 +65,7 @@ class NetworkRunner:
         self.node_address = NodeAddress(driver, state, around.goes_on, around.wanted_addresses)
         self._given: tuple[Attachment, str | None] | None = None  # the attachment, and the address to display
         self._host: NodeNetworkHost | None = None
+        self._lacks_lan = False  # attached without a LAN, with the address of an earlier run
 
     def new_host(self) -> NodeNetworkHost:
         """Return a new object through which a network plugin uses this node."""
@@ -109,6 +110,12 @@ class NetworkRunner:
     async def _follow_lan(self) -> None:
         """If DHCP changes the LAN address that Kubernetes uses, pass the new address to Kubernetes and to the peers."""
         with closing(netlink.Monitor()) as monitor:
+            while self._lacks_lan and self._given is not None:
+                if (found := self.node_address.choose()).node_ip:
+                    self._lacks_lan = False
+                    self._complete(found)
+                else:
+                    await monitor.wait(LAN_CHECK)
             while (used := self.attachments.used) is not None and used.node_ip in self.attachments.lan:
                 if lan := self.node_address.successor(used):
                     logger.warning(
@@ -127,7 +134,13 @@ class NetworkRunner:
                 address = attachment.node_ip
                 self.attachments.subnet = self._join_vpn(host, network, address)
             used = used.merged(attachment) if is_used else used
-        lan = await self._lan()
+        lan = self.node_address.choose()
+        if lan.node_ip is None and used.interface and used.node_ip:
+            # Kubernetes uses the VPN. Its certificate keeps the last LAN address, because a change restarts it.
+            lan = Attachment(node_ip=self.node_address.last_used() or None)
+        if lan.node_ip is None:
+            lan = await self._lan()
+        self._lacks_lan = lan.interface is None
         self._given = used, address
         self._complete(lan)
 

@@ -61,6 +61,10 @@ class NodeAddress:
         self.keep(chosen)
         return chosen
 
+    def last_used(self) -> str:
+        """Return the LAN address that this machine had when it last ran Kubernetes, or ""."""
+        return self._kept or saved_node_ip(self._file.parent)
+
     def is_outdated(self) -> bool:
         """Return True if the node IP must be chosen again because the live peers have changed.
 
