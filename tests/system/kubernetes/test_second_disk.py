@@ -2,6 +2,9 @@
 
 import asyncio
 import json
+import os
+import stat
+import subprocess
 from dataclasses import fields
 
 import pytest
@@ -19,29 +22,46 @@ pytestmark = [
 ]
 
 DATA = "/var/lib/rancher/k3s"
-DISK = "/var/lib/rancher/disk.img"
+DEVICE = "/dev/second-disk"
 
 
-class OnSecondDisk(K3sRelease):
-    async def install(self, machine):
-        line = f"{DISK} {DATA} ext4 loop,nofail 0 0"
-        script = f"truncate -s 4G {DISK}; mkfs.ext4 -q {DISK}; mkdir {DATA}; rm -f /etc/fstab; echo {line} >/etc/fstab"
-        await machine.run("sh", "-ec", f"{script}; mount {DATA}")
-        await super().install(machine)
+@pytest.fixture
+def disks(tmp_path):
+    """Two loop devices with ext4."""
+    devices = []
+    for image in (tmp_path / "one", tmp_path / "two"):
+        subprocess.run(["mkfs.ext4", "-q", image, "4G"], check=True, capture_output=True)
+        devices.append(subprocess.check_output(["losetup", "--find", "--show", image], text=True).strip())
+    yield {f"node-{number}": os.stat(device).st_rdev for number, device in enumerate(devices, 1)}
+    subprocess.run(["losetup", "--detach", *devices], check=True)
 
 
-@pytest.mark.remedy("mount")
-async def test_each_machine_waits_for_its_disk_and_then_starts_with_its_data(forks):
+def plug_in(machine, disks):
+    """A machine's /dev is empty after each boot."""
+    os.mknod(machine.path(DEVICE), stat.S_IFBLK | 0o600, disks[machine.name])
+
+
+def with_disks(release, disks):
+    class OnSecondDisk(K3sRelease):
+        async def install(self, machine):
+            plug_in(machine, disks)
+            line = f"{DEVICE} {DATA} ext4 nofail 0 0"
+            await machine.run("sh", "-ec", f"mkdir {DATA}; rm -f /etc/fstab; echo {line} >/etc/fstab; mount {DATA}")
+            await super().install(machine)
+
+    return OnSecondDisk(**{each.name: getattr(release, each.name) for each in fields(release)})
+
+
+async def test_each_machine_waits_for_its_disk_and_then_starts_with_its_data(forks, disks):
     release = await asyncio.to_thread(selected_distribution)
     if not isinstance(release, K3sRelease):
         pytest.skip("not run: it needs a release of k3s")
-    release = OnSecondDisk(**{each.name: getattr(release, each.name) for each in fields(release)})
-    async with cluster_of(forks, 2, systemd=True, distribution=release) as cluster:
+    async with cluster_of(forks, 2, systemd=True, distribution=with_disks(release, disks)) as cluster:
         uid = await cluster.uid()
         for agent in cluster.agents:
             machine = agent.machine
             key = machine.path(f"{DATA}/agent/client-kubelet.key").read_text()
-            await machine.run("sh", "-ec", f"sync; mv {DISK} {DISK}.unplugged")
+            await machine.run("sync")
             await machine.power_off()
             await machine.power_on()
 
@@ -55,7 +75,7 @@ async def test_each_machine_waits_for_its_disk_and_then_starts_with_its_data(for
             await asyncio.sleep(20)  # two attempts of the agent, and four of systemd
             assert list(machine.path(DATA).iterdir()) == []
 
-            await machine.run("mv", f"{DISK}.unplugged", DISK)
+            plug_in(machine, disks)
             await cluster.until_working()
             assert machine.path(f"{DATA}/agent/client-kubelet.key").read_text() == key
         assert await cluster.uid() == uid
