@@ -25,10 +25,10 @@ class Sites(LabFleet):
     """The volume is on the second node. The last node is alone at its site, and fetches backups with 1 MB/s."""
 
     @classmethod
-    async def form(cls, lab, *names, **settings):
+    async def form(cls, lab, *names, without_hold=("home-master",), **settings):
         sites = await cls.create(lab)
         for name in names:
-            volumes = {"restic": RESTIC, "offsite_speed_mb": 1, "hold": name != "home-master", **settings}
+            volumes = {"restic": RESTIC, "offsite_speed_mb": 1, "hold": name not in without_hold, **settings}
             await (await sites.add(name, site=name[:4], volumes=volumes)).start()
         await sites.wait_until_ready()
         sites.master, sites.owner, sites.far = (each.machine for each in sites.nodes)
@@ -85,7 +85,7 @@ def packs(machine, pattern):
 
 
 async def a_backup_continues_by_itself_after_an_outage_of_two_days(lab):
-    sites = await Sites.form(lab, "home-master", "home-2", "shop")
+    sites = await Sites.form(lab, "home-master", "home-2", "shop", without_hold=("home-master", "home-2"))
     command = sites.start("volume backup db")
     arrived = await sites.cut_when(sites.far, HELD)
     await sites.wait(2 * DAY)
@@ -96,6 +96,25 @@ async def a_backup_continues_by_itself_after_an_outage_of_two_days(lab):
     assert len(packs(sites.far, HELD)) == MEGABYTES
     assert not list(sites.owner.path(STATE).glob("owner/*/unfinished"))
     await sites.kairos("volume", "restore", "db", "--to", "home-master", "--yes")
+    sites.check_restored()
+
+
+async def a_node_holds_the_backup_that_a_long_outage_has_interrupted(lab):
+    sites = await Sites.form(lab, "home-master", "home-2", "shop")
+    command = sites.start("volume backup db")
+    await sites.cut_when(sites.far, HELD)
+    await sites.wait(2 * DAY)
+    assert (await command).code == 1
+    row = await sites.until_problem("volume-backup-failed")  # the master holds no copy
+    assert row["backup"]["holders"] == ["home-2"]
+    assert "only on its own machine" in row["problem"]["reason"]
+    await lab.heal()
+    await asyncio.sleep(400)
+    assert packs(sites.owner, HELD) <= packs(sites.far, HELD)
+    await sites.owner.power_off()
+    await asyncio.sleep(60)
+    await sites.kairos("volume", "restore", "db", "--to", "home-master", "--yes")
+    await sites.owner.power_on()
     sites.check_restored()
 
 
@@ -200,6 +219,7 @@ def runner():
         a_backup_continues_by_itself_after_an_outage_of_two_days,
         the_near_copy_comes_first_and_the_far_one_is_repaired_after_an_outage,
         a_repeated_restore_gets_the_files_of_the_interrupted_one,
+        pytest.param(a_node_holds_the_backup_that_a_long_outage_has_interrupted, marks=pytest.mark.thorough),
         pytest.param(an_abandoned_backup_is_deleted_after_a_week, marks=pytest.mark.thorough),
         pytest.param(an_abandoned_restore_is_deleted_after_a_week, marks=pytest.mark.thorough),
         pytest.param(the_far_holder_replaces_a_near_one_that_dies, marks=pytest.mark.thorough),
