@@ -20,7 +20,7 @@ ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
     *("kairos ledger get", "kairos create-config", "kairos generate-token", "kairos backup list", "ip address"),
     *("ip route", "kairos cluster list"),
-    *("kubectl get", "kubectl version", "kairos volume list", "kairos logs", "kairos open"),
+    *("kubectl get", "kubectl describe", "kubectl version", "kairos volume list", "kairos logs", "kairos open"),
 }
 """Commands that print something and change nothing, so they cannot clear a finding."""
 

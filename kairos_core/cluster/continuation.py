@@ -108,7 +108,9 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
                 raise ControlError(f"the role of {name} is set to worker. First run: kairos role set {name} auto")
         others = list(dict.fromkeys(p for p in (*others, *change.add) if p != first))
         origin = decision.origin
-        wanted = len(others) if change.add else decision.masters
+        # In a new generation, any node could fill a vacant position without a signed order.
+        is_complete = change.add or (change.trust is not None and view.mandate is not None)
+        wanted = len(others) if is_complete else decision.masters
     is_same_disk = change.restore is None and first == decision.init and first not in view.nodes
     following = replace(
         decision,

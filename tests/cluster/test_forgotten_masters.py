@@ -10,7 +10,7 @@ from kairos_core.cluster import continuation, forgotten_masters, roles
 from kairos_core.cluster.controller import Spec
 from kairos_core.cluster.election import Rules
 from kairos_core.cluster.lost_cluster import check_is_lost
-from kairos_core.cluster.view import NodeEntry, Report, View
+from kairos_core.cluster.view import NodeEntry, OrderedState, Report, View
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 from tests.cluster.test_master_replacement import DECISION, ID, A, B, C, D, E, actions_for, local, view
@@ -96,6 +96,12 @@ def test_no_other_list_counts_in_that_generation():
 def test_a_first_master_that_is_only_off_stays_a_master():
     state = replace(replaced(), epochs={}, assignments={}, expelled={})
     assert masters_after_trusting(listed(state, D, 2, (D, E), ()), D) == {A, D, E}
+
+
+def test_with_an_operator_key_the_repair_opens_no_position_to_any_node():
+    state = listed(replace(replaced(), mandate=OrderedState()), D, 7, (D, E))
+    following = continuation.draft(state, DECISION, continuation.Change(trust=D), 1)
+    assert not roles.is_first_come(replace(state, epochs={}), following)
 
 
 def test_a_worker_that_lists_itself_causes_no_advice_to_trust_it():

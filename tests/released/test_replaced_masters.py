@@ -105,6 +105,7 @@ async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_for
             assert (refusal.code, "kairos cluster confirm" in refusal.stderr) == (1, True)
         await until([cluster.laptop], is_forgotten, TIMEOUT, "the finding on the laptop")
         status = json.loads((await cluster.kairos("status", "--json", check=False)).stdout)
+        assert "adopt" not in json.dumps(status)
         [command] = status["verdict"]["commands"]
         assert "new-2" in (await cluster.kairos(*command.split()[1:])).stdout
 
