@@ -195,9 +195,21 @@ def _answer(request: Any, directory: str) -> object:
             kernel.run(scenario)
         except RuntimeError:
             outcome.append(traceback.format_exc())
-    if stalls := fsync.report():
+    if stalls := _judge_stalls():
         return stalls + (outcome[0] if isinstance(outcome[0], str) else "")
     return outcome[0]
+
+
+def _judge_stalls() -> str:
+    """Return where Kairos' own code has let an event loop wait for the disk, and warn of other code that has."""
+    from kairos_testing.virtual.own_code import is_own_code
+
+    own = [each for each in fsync.stalls if is_own_code(each.files)]
+    if others := fsync.report(each for each in fsync.stalls if each not in own):
+        # Not a Python warning, which many test suites turn into an error.
+        with real_open(2, "w", closefd=False) as stderr:
+            stderr.write(f"Warning: a slow disk would stop the agent:\n{others}")
+    return fsync.report(own)
 
 
 def _import(module: str, file: str, name: str) -> Callable[..., Any]:

@@ -1,6 +1,6 @@
 """Lets fsync take the time that its computer's disk needs, and notes each event loop that waits for one.
 
-Nothing is raised here, where the code under test could catch it. The run fails at its end.
+Nothing is raised here, where the code under test could catch it. The worker judges the stalls at the run's end.
 """
 
 from __future__ import annotations
@@ -9,6 +9,8 @@ import asyncio
 import os
 import sys
 import traceback
+from collections.abc import Iterable
+from dataclasses import dataclass
 from types import FrameType
 
 from kairos_testing.virtual.system.kernel import kernel, replace, sleep
@@ -18,7 +20,17 @@ SHOWN_CALLS = 6
 
 _HIDDEN = (os.path.dirname(__file__), os.path.dirname(os.__file__) + "/asyncio/")
 
-_stalls: dict[str, str] = {}  # the first machine, by the calls
+
+@dataclass(frozen=True, slots=True)
+class Stall:
+    """An event loop's wait for the disk. `files` have the code on its stack, and on that of a thread it waits for."""
+
+    calls: str
+    files: frozenset[str]
+
+
+stalls: dict[Stall, str] = {}
+"""The first machine on which each has happened."""
 
 
 def wait_for_disk(*_: object) -> None:
@@ -32,16 +44,17 @@ def wait_for_disk(*_: object) -> None:
 
 
 def forbid_on_loop() -> None:
-    """Fail the run if this thread has a running event loop."""
+    """Note a stall if this thread has a running event loop."""
     if asyncio._get_running_loop() is not None:
         _note(sys._getframe())
 
 
-def report() -> str:
-    """Return where event loops have waited for the disk so far, or "" if none has."""
+def report(found: Iterable[Stall]) -> str:
+    """Return where event loops have waited for the disk, or "" if there is no stall."""
+    machines = {each.calls: stalls[each] for each in found}
     return "".join(
         f"{calls}an event loop on {machine} waits for fsync here. Call this through finish_in_thread\n"
-        for calls, machine in _stalls.items()
+        for calls, machine in machines.items()
     )
 
 
@@ -49,7 +62,8 @@ def _note(frame: FrameType) -> None:
     computer = kernel.process.computer
     if computer.root:  # the scenario itself may prepare files as it likes
         calls = [each for each in traceback.extract_stack(frame) if not each.filename.startswith(_HIDDEN)]
-        _stalls.setdefault("".join(traceback.format_list(calls[-SHOWN_CALLS:])), computer.name)
+        files = frozenset(each.filename for each in (*calls, *traceback.extract_stack()))
+        stalls.setdefault(Stall("".join(traceback.format_list(calls[-SHOWN_CALLS:])), files), computer.name)
 
 
 def install() -> None:
