@@ -19,13 +19,24 @@ _CONTENT = re.compile(
     re.VERBOSE,
 )
 
+_PATH = re.compile(
+    r"""
+    (?: \.{0,2}/ | ~/ | [A-Za-z]:[/\\] ) [^\r\n]*                  # no key, token or document begins like this
+    | (?! .* (?:[a-z0-9]{4}[-_]){5} ) (?:[a-z0-9]{1,15}[-_])+ [a-z0-9]{1,15}  # words, but not a phrase's groups
+    """,
+    re.VERBOSE,
+)
+"""Names of files that look like content, and may not exist yet."""
+
 
 def is_content(value: str) -> bool:
     """Return True if a variable that may name a file has the content instead, even a damaged one.
 
     Such a value may be secret, so never print it, and never create a file of that name.
     """
-    return bool(_CONTENT.search(value)) and not os.path.exists(value)
+    if not _CONTENT.search(value) or _PATH.fullmatch(value):
+        return False
+    return not (os.path.exists(value) or os.path.isdir(os.path.dirname(value)))
 
 
 def variables_to_save(names: Iterable[str]) -> dict[str, str]:
