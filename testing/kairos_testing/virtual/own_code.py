@@ -7,6 +7,7 @@ import site
 import sys
 from collections.abc import Iterable
 from importlib.metadata import entry_points
+from typing import Any
 
 import kairos_core
 from kairos_core.registry.builtin_names import is_own
@@ -24,7 +25,8 @@ def is_own_code(files: Iterable[str]) -> bool:
 
 
 def _third_party_paths() -> Iterable[str]:
-    for entry in entry_points():
+    plugins: Any = entry_points()  # `plugins.install` has limited them to those of Kairos' groups
+    for entry in plugins:
         module = sys.modules.get(entry.module.partition(".")[0])
         if module and entry.dist and not is_own(entry.dist.name):
             yield from (f"{each}/" for each in getattr(module, "__path__", ()))

@@ -3,6 +3,7 @@
 import asyncio
 import os
 import sqlite3
+import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -10,6 +11,7 @@ from contextlib import closing, suppress
 
 import pytest
 
+from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.lab import LabError
 
 pytestmark = pytest.mark.simulation
@@ -117,3 +119,20 @@ def test_a_run_fails_if_an_event_loop_waits_for_the_disk(runner, name, caller):
 
 def test_a_thread_may_wait_for_the_disk(runner):
     runner.run(on_a_loop, "syncs_in_a_thread")
+
+
+async def agent_without_threads(lab):
+    async def on_the_loop(function, *arguments, **keywords):
+        return function(*arguments, **keywords)
+
+    for name, module in list(sys.modules.items()):
+        if name.startswith("kairos_core.") and "finish_in_thread" in vars(module):
+            module.finish_in_thread = on_the_loop
+    install_engine(lab)
+    agents = await launch([await lab.add("node-1")], Network.new(1))
+    await until(agents, lambda seen: seen[0]["me"]["engine"] == "ready", 60, "a cluster")
+
+
+def test_a_run_fails_if_the_agent_saves_its_state_on_the_loop(runner):
+    with pytest.raises(LabError, match=r"(?s)kairos_core/.*loop on node-1 waits for fsync"):
+        runner.run(agent_without_threads)

@@ -49,7 +49,7 @@ def forbid_on_loop() -> None:
         _note(sys._getframe())
 
 
-def report(found: Iterable[Stall]) -> str:
+def report(found: Iterable[Stall] = stalls) -> str:
     """Return where event loops have waited for the disk, or "" if there is no stall."""
     machines = {each.calls: stalls[each] for each in found}
     return "".join(
