@@ -115,3 +115,14 @@
       .machines.node-1.files .machines.node-1.progress .machines.node-1.setup .machines.node-1.undeleted
   kairos status:
     boolean: .machines[].lacks_pod_network .me.lacks_pod_network
+
+0.7.0:
+  kairos apply cluster.yaml --reset --dry-run --json:
+    array: .machines .machines[].changes
+    boolean: .has_changes .machines[].has_changes
+    string: .machines[].changes[] .machines[].name .machines[].settings.k3s-agent.args
+  kairos operator orders:
+    number: .[].serial
+    string: .[].author .[].date .[].kind .[].subject
+  kairos status:
+    boolean: .has_external_datastore

@@ -26,6 +26,8 @@ async def everyday(script):
     await _use_a_volume(script)
     if script.manual.version != "0.3.0":
         await _notify(script)
+    if script.manual.version == "0.7.0":
+        await _run_a_pipeline(script)
 
 
 async def _inspect(script):
@@ -112,6 +114,17 @@ async def _notify(script):
     await script.read("kairos notify list")
     await script.run("kairos notify unmute node-3")
     await script.run("kairos notify remove ntfy")
+
+
+async def _run_a_pipeline(script):
+    script.environment = {"KAIROS_OPERATOR_KEY": script.network.operator_key, "KAIROS_CLUSTER_CONFIG": script.config}
+    script.file("cluster.yaml").write_text("k3s-agent: {args: [--node-label=shelf=low]}")
+    await script.read("kairos apply cluster.yaml --reset --dry-run --json")
+    assert "shelf=low" not in await script.run("kairos apply", "--yes")
+    await script.run("kairos apply cluster.yaml --reset --yes")
+    assert "shelf=low" in await script.run("kairos apply", "--yes")
+    await script.run("kairos image prune --older-than 7d")
+    await script.read("kairos operator orders")
 
 
 async def losses(script):

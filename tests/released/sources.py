@@ -17,7 +17,7 @@ COMMITS = {
     "0.7.0": "0fc96afe",
 }
 
-RECENT = ("0.3.0", "0.4.0", "0.5.0", "0.6.0")
+RECENT = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
 """The releases whose flags, routes and manuals are checked."""
 
 

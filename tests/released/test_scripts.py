@@ -21,7 +21,8 @@ pytestmark = [
             ("0.3.0", everyday),
             ("0.4.0", everyday),
             ("0.5.0", everyday),
-            ("0.6.0", everyday),
+            ("0.7.0", everyday),
+            pytest.param("0.6.0", everyday, marks=pytest.mark.thorough),  # that of 0.7.0 has all its steps
             pytest.param("0.3.0", losses, marks=pytest.mark.thorough),
             pytest.param("0.4.0", losses, marks=pytest.mark.thorough),
             pytest.param("0.4.0", rebuild, marks=pytest.mark.thorough),
@@ -29,6 +30,8 @@ pytestmark = [
             pytest.param("0.5.0", rebuild, marks=pytest.mark.thorough),
             pytest.param("0.6.0", losses, marks=pytest.mark.thorough),
             pytest.param("0.6.0", rebuild, marks=pytest.mark.thorough),
+            pytest.param("0.7.0", losses, marks=pytest.mark.thorough),
+            pytest.param("0.7.0", rebuild, marks=pytest.mark.thorough),
         ],
     ),
 ]
