@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
+import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,7 +18,7 @@ from pathlib import Path
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.api.status import StatusDocument
+from kairos_app.api.status import MachineDocument, StatusDocument
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.output import printable
 from kairos_app.cli.removal_checks import Removal, find_removal, master_refusal, warn_of_erasure
@@ -38,6 +39,9 @@ backups have. To use it again without a master, first run: kairos backup downloa
 
 CONNECT_TIME = 5.0
 """Seconds for another master to accept a connection. A lower value takes one on a slow line for offline."""
+
+NOTICE_TIME = 5.0
+"""Seconds for the agent to notice that a worker's agent has stopped. A refusal on the only master takes that long."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,6 +87,9 @@ def _ask_agent(purge: Purge) -> bool:
     try:
         status = client.status()
         removal = find_removal(client, status["me"]["peer"])
+        if not purge.force and master_refusal(removal, "erase") and _has_only_workers_online(status):
+            time.sleep(NOTICE_TIME)  # a script may have purged the last of them a moment ago
+            status = client.status()
     except KairosError:
         return False
     if status.get("has_external_datastore") and (removal or {}).get("is_master"):
@@ -98,9 +105,19 @@ def _ask_agent(purge: Purge) -> bool:
 
 def _has_other_machines(status: StatusDocument) -> bool:
     """To purge a cluster's last machine is to give up the cluster. An agent that has just started has heard nobody."""
-    others = [each for each in status["machines"] if each["kind"] == "node" and each["peer"] != status["me"]["peer"]]
+    others = _other_nodes(status)
     may_be_online = any(each["alive"] or each.get("state") == MachineState.ARRIVING for each in others)
     return may_be_online or any(each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others)
+
+
+def _has_only_workers_online(status: StatusDocument) -> bool:
+    others = _other_nodes(status)
+    has_master = any(each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others)
+    return not has_master and any(each["alive"] for each in others)
+
+
+def _other_nodes(status: StatusDocument) -> list[MachineDocument]:
+    return [each for each in status["machines"] if each["kind"] == "node" and each["peer"] != status["me"]["peer"]]
 
 
 def _knows_its_role(status: StatusDocument, removal: Removal | None) -> bool:

@@ -383,6 +383,15 @@ def test_a_garbled_listing_gives_a_result_or_an_explained_error(service):
             assert len(list(service.bucket((200, content, {})).files(""))) <= 2
 
 
+def test_a_key_that_may_not_list_parts_uploads_an_interrupted_file_from_its_start(service, monkeypatch):
+    monkeypatch.setattr(s3, "PART", MIB)
+    upload = b"<Bucket>bucket</Bucket><Upload><Key>home/a</Key><UploadId>7</UploadId></Upload>"
+    interrupted = (200, b"<ListMultipartUploadsResult>%b</ListMultipartUploadsResult>" % upload, {})
+    bucket = service.bucket(interrupted, refusal(403, "AccessDenied"), OK, STARTED, OK, OK, page([]))
+    bucket.put("a", Content(bytes(2 * MIB)))
+    assert [each.method for each in service.requests] == ["GET", "GET", "DELETE", "POST", "PUT", "PUT", "POST"]
+
+
 @pytest.mark.parametrize("outage", [600, 2 * MAX_OUTAGE])
 def test_a_large_upload_waits_for_the_connection_and_keeps_its_parts(service, monkeypatch, outage):
     resolve = socket.getaddrinfo

@@ -40,7 +40,13 @@ class Laptop:
         environment = os.environ | places | {"KAIROS_K3S_CHANNEL_URL": "http://127.0.0.1:9"} | variables
         environment.pop("SUDO_USER", None)
         done = subprocess.run(
-            [self.program, *words], cwd=self.home, env=environment, input="", text=True, capture_output=True, check=False
+            [self.program, *words],
+            cwd=self.home,
+            env=environment,
+            input="",
+            text=True,
+            capture_output=True,
+            check=False,
         )
         assert done.returncode == code, done.stdout + done.stderr
         return done
