@@ -79,7 +79,10 @@ class ConfigFile:
             (write_whole if replace else create_file)(target, self.text.encode())
         except OSError as error:
             raise ConfigError(f"cannot write {self.path}: {error.strerror}. Name another file with --config.") from None
-        DeployedFiles(self.path).record({ANY_MACHINE: self.text})
+        if replace:
+            DeployedFiles(self.path).record({ANY_MACHINE: self.text})
+        else:
+            DeployedFiles(self.path).record_creation(self.text)
 
     def install_setting(self, key: str) -> str:
         """Return a key of the engine's `install` section, such as `version`, or "" if it is unset."""

@@ -23,6 +23,7 @@ from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.cluster_plugins import read_master_inventories
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_builds import deployed_builds, record_builds
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.growth import advise, count_masters, remember
@@ -169,7 +170,7 @@ class Deployment:
             return
         await self._offer_growth(config, bridge)
         await set_up_kubectl(bridge, cluster_id, self._options.bridge)  # first, because the advice needs kubectl
-        await Observation(self._machines, bridge).wait(self._options.timeout)
+        await Observation(self._machines, bridge, has_cluster=has_cluster).wait(self._options.timeout)
         await check_kubectl(bridge, self._options.bridge)
         self._print_next_steps(bridge)
 
@@ -337,8 +338,12 @@ class Deployment:
 
         async def commit(machine: Machine) -> None:
             deployed.record({ANY_MACHINE: config.text})
+            builds = self._kairos.staged_builds(machine)
+            record_builds(machine.name, builds | deployed_builds(machine.name))  # a failure can leave either
             await machine.commit()
             deployed.record({machine.name: config.text})
+            if builds:
+                record_builds(machine.name, builds)
 
         working = sorted((each for each in changing if each.status.is_ready), key=lambda each: each.status.role)
         others = [machine for machine in changing if machine not in working]

@@ -30,6 +30,7 @@ class KairosSupply:
         self._archives: dict[str, Archive] = {}
         self._added: dict[str, list[str]] = {}
         self._contents: dict[str, Contents] = {}
+        self._staged: dict[Machine, str] = {}
 
     async def prepare(self, arch: str) -> None:
         """Find or build the archive for an architecture, and print its plugins. Raises DeployError."""
@@ -60,6 +61,10 @@ class KairosSupply:
     def build_for(self, machine: Machine) -> str:
         return self._archives[machine.facts.arch].build
 
+    def staged_builds(self, machine: Machine) -> set[str]:
+        """Return the build that `stage` has copied to a machine, if any. It lacks the plugins that fail there."""
+        return {self._staged[machine]} if machine in self._staged else set()
+
     def version_for(self, machine: Machine, distribution: str) -> str:
         """Return the version of a package in a machine's archive, or "" if it lacks that. Raises DeployError."""
         arch = machine.facts.arch
@@ -81,6 +86,7 @@ class KairosSupply:
         if unwanted := [name for name in added if name in omitted]:
             machine.say(f"leaving out {', '.join(unwanted)}, as the masters do")
         while True:
+            self._staged[machine] = archive.build
             try:
                 return await machine.stage_kairos(archive, omitted)
             except SelfTestError as error:

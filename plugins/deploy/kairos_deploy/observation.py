@@ -75,9 +75,13 @@ _FIXES = {
 
 
 class Observation:
-    """Waits for the Nodes of the deployed machines, and for the cluster's DNS. Other Nodes may be offline."""
+    """Waits for the Nodes of the deployed machines, and for the cluster's DNS. Other Nodes may be offline.
 
-    def __init__(self, machines: Sequence[Machine], bridge: Bridge) -> None:
+    `has_cluster` says that the cluster was there before this deployment.
+    """
+
+    def __init__(self, machines: Sequence[Machine], bridge: Bridge, *, has_cluster: bool = False) -> None:
+        self._has_cluster = has_cluster
         self._machines = [machine for machine in machines if machine.status.role != "none"]
         self._bridge = bridge
         self._client: KubernetesClient | None = None
@@ -94,6 +98,9 @@ class Observation:
         while obstacle := await self._look():
             if obstacle.cause is Cause.CHOICE:
                 _say(f"The cluster's DNS starts when {obstacle.reason}.")
+                return
+            if self._has_cluster and obstacle.cause is Cause.NODE and not self._machines_with(obstacle.node):
+                _say(f"Warning: the cluster's DNS is down until its pod moves, or its node returns: {obstacle.reason}")
                 return
             now = time.monotonic()
             if previous:
@@ -147,6 +154,9 @@ class Observation:
         name = machine.status.name.lower().replace("_", "-")
         return by_address or [node for node in self._nodes if node["metadata"]["name"] == name]
 
+    def _machines_with(self, node: str) -> list[Machine]:
+        return [each for each in self._machines if any(own["metadata"]["name"] == node for own in self._nodes_of(each))]
+
     async def _describe_failure(self, obstacle: Obstacle) -> str:
         if obstacle.cause is Cause.NO_ANSWER:
             return (
@@ -155,10 +165,9 @@ class Observation:
             )
         problem = "a node is not ready" if obstacle.cause is Cause.NODE else "the cluster's DNS is not ready"
         details = [obstacle.reason, f"To fix it: {self._fix(obstacle)}"]
-        for machine in self._machines:
-            if any(node["metadata"]["name"] == obstacle.node for node in self._nodes_of(machine)):
-                with suppress(KairosError):
-                    details += [f"On {machine.name}, {each}" for each in await describe_problems(machine)]
+        for machine in self._machines_with(obstacle.node):
+            with suppress(KairosError):
+                details += [f"On {machine.name}, {each}" for each in await describe_problems(machine)]
         lines = [f"Kairos is installed and Kubernetes keeps trying, but {problem}:"]
         lines += [f"  {_line(each)}" for each in details]
         return "\n".join([*lines, "Then run this command again."])

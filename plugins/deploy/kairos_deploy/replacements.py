@@ -3,41 +3,41 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
-from typing import Any
-
-import yaml
+from collections.abc import Iterator, Sequence
 
 from kairos_app.cli.progress import confirm
 from kairos_app.doctor.partial_config import shown_settings
 from kairos_app.install.bundled_plugins import is_older
-from kairos_core.yaml.verbatim import load_verbatim
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_builds import deployed_builds
 from kairos_deploy.deployed_files import DeployedFiles
 from kairos_deploy.facts import CONFIG
+from kairos_deploy.file_settings import differing, settings_of
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.machine import Machine
 from kairos_deploy.processes import DeployError, interruptible
 
-MAX_SETTINGS = 10_000
-"""Nodes of a machine's file that are compared. YAML's aliases let a small file have any number of them."""
+_KEEP_PROGRAMS = "To keep the newer version, install it on this computer, or name it with --release."
 
 
 def confirm_replacements(
     machines: Sequence[Machine], config: ConfigFile, kairos: KairosSupply, deployed: DeployedFiles, *, yes: bool
 ) -> None:
-    """Print the changes. Ask if a machine would lose a newer program, or somebody else's edit. Raises KairosError."""
+    """Print the changes. Ask if a machine would lose somebody else's newer program or edit. Raises KairosError."""
     remedies: dict[str, str] = {}
     for machine in machines:
         for line in _downgrades(machine, kairos):
             machine.say(line)
-            remedies["programs"] = "To keep the newer version, install it on this computer, or name it with --release."
+            if machine.facts.get("build") not in deployed_builds(machine.name):
+                remedies["programs"] = _KEEP_PROGRAMS
         text = machine.facts.files.get(CONFIG, config.text)
         if text == config.text:
             continue
-        if deployed.is_own(machine.name, text, machine.facts.config_age):
+        is_own = deployed.is_own(machine.name, text, machine.facts.config_age)
+        if is_own or deployed.is_merged(machine.name, text, config.text):
             machine.say("its file gets your changes:")
+        elif deployed.is_unknown(machine.name) and not sys.stdin.isatty():  # each job of a pipeline starts like this
+            machine.say("warning: this computer has no record of its file, so these changes may undo somebody else's:")
         else:
             machine.say("its file has changes that this computer has not deployed. Replacing it would do this:")
             remedies.setdefault(
@@ -66,9 +66,9 @@ def _downgrades(machine: Machine, kairos: KairosSupply) -> Iterator[str]:
 
 def describe_changes(old: str, new: str) -> list[str]:
     """Return a line for each setting that differs between two files, without secrets."""
-    before = _settings(old)
-    after = _settings(new)
-    names = [name for name in sorted(before | after) if before.get(name, ...) != after.get(name, ...)]
+    before = settings_of(old)
+    after = settings_of(new)
+    names = differing(before, after)
     shown_before = shown_settings(old, names)
     shown_after = shown_settings(new, names)
     lines = []
@@ -80,20 +80,3 @@ def describe_changes(old: str, new: str) -> list[str]:
         else:
             lines.append(f"~ {name}: {shown_before[name]} -> {shown_after[name]}")
     return lines
-
-
-def _settings(text: str) -> dict[str, Any]:
-    """Return the values of a file by their dotted names. One that is not valid YAML has none."""
-    found = {}
-    pending: list[tuple[str, Any]] = []
-    with suppress(yaml.YAMLError):
-        pending.append(("", load_verbatim(text)))
-    for _ in range(MAX_SETTINGS):
-        if not pending:
-            break
-        name, value = pending.pop()
-        if isinstance(value, Mapping):
-            pending += [(f"{name}.{key}" if name else str(key), child) for key, child in value.items()]
-        elif name:
-            found[name] = value
-    return found

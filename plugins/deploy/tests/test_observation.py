@@ -61,6 +61,7 @@ class Scene:
         self.now = 0.0
         self.pod_age = 0.0
         self.due = {}
+        self.has_cluster = False
 
     async def examine(self, _step, timeout):
         return [("findings", json.dumps(self.findings))]
@@ -88,7 +89,7 @@ class Scene:
 
     async def wait(self, timeout=900):
         bridge = SimpleNamespace(api="unix:///nowhere", shell_command=lambda words: f"kairos {words}")
-        await Observation([self.machine], bridge).wait(timeout)
+        await Observation([self.machine], bridge, has_cluster=self.has_cluster).wait(timeout)
 
     async def failure(self, timeout=900):
         with pytest.raises(DeployError) as caught:
@@ -187,6 +188,14 @@ async def test_a_pod_on_an_offline_node_is_blamed_on_that_node(scene):
     scene.nodes.append(node("node-2", "10.1.0.2", ready="Unknown"))
     await scene.add_dns(RUNNING, on="node-2")
     assert "node node-2: " in await scene.failure()
+
+
+@pytest.mark.parametrize("ready", ["True", "Unknown"])
+async def test_a_second_run_still_fails_for_the_pod_or_the_node_of_a_named_machine(scene, ready):
+    scene.has_cluster = True
+    scene.nodes = [node(ready=ready, flags=())]
+    await scene.add_dns(BACK_OFF)
+    assert "Then run this command again" in await scene.failure()
 
 
 async def test_a_crashing_pod_gains_no_time_by_running_now_and_then(scene):

@@ -11,6 +11,7 @@ import pytest
 from kairos_deploy.archives import sha256_of
 from kairos_deploy.builder.runtime import SITE
 from kairos_deploy.config_file import ConfigFile
+from kairos_deploy.deployed_builds import record_builds
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles, deployed_mark
 from kairos_deploy.facts import CONFIG, Facts
 from kairos_deploy.growth import remember
@@ -36,8 +37,9 @@ def path(tmp_path):
 
 
 @pytest.fixture
-async def update(tmp_path, path):
+async def update(tmp_path, path, monkeypatch):
     """Return a function that checks one machine, from a laptop with Kairos 0.7.0 and the plugin greeter 1.9."""
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     archive = tmp_path / "kairos-0.7.0-linux-amd64.tar.gz"
     metadata = f"kairos/{SITE}/greeter-1.9.dist-info/METADATA"
     with tarfile.open(archive, "w:gz") as tar:
@@ -114,13 +116,48 @@ def test_after_a_deployment_without_a_record_only_a_later_change_needs_consent(u
         update(("config-age", str(HOUR)), theirs=ALICES)
 
 
-@pytest.mark.parametrize("record", [None, b"", b"[]", b'{"digests": 1}'])
-def test_without_a_usable_record_any_other_file_needs_consent(update, path, record):
-    if record is not None:
-        path.with_name(".kairos.yaml.checksums").write_bytes(record)
+@pytest.mark.parametrize("record", [b"", b"[]", b'{"digests": 1}'])
+def test_with_a_damaged_record_any_other_file_needs_consent(update, path, record):
+    path.with_name(".kairos.yaml.checksums").write_bytes(record)
     update()
     with pytest.raises(DeployError, match="may be outdated"):
         update(("config-age", "1"), theirs=ALICES)
+
+
+def test_without_a_record_a_terminal_is_asked(update, monkeypatch):
+    asked = []
+    monkeypatch.setattr("sys.stdin.isatty", lambda: True)
+    monkeypatch.setattr("kairos_deploy.replacements.confirm", lambda question, **_: asked.append(question))
+    update(theirs=ALICES)
+    assert asked == ["This computer may be outdated. Replace what the machines have?"]
+
+
+def test_the_file_of_a_machine_that_a_colleague_has_added_needs_consent(update, path):
+    ConfigFile.parse(path, FIRST).save()
+    with pytest.raises(DeployError, match="may be outdated"):
+        update(theirs=ALICES)
+
+
+@pytest.mark.parametrize(
+    ("ours", "theirs"),
+    [
+        (BOBS, ALICES),
+        (NETWORK.cloud_config(images={"quota_mb": 1000}), ALICES),
+        (BOBS, f"{FIRST}# ask Alice first\n"),
+    ],
+    ids=["another setting", "the same setting", "a comment"],
+)
+def test_an_edit_that_lacks_a_colleagues_change_needs_consent(update, path, ours, theirs):
+    DeployedFiles(path).record({"n1": FIRST})
+    with pytest.raises(DeployError, match="may be outdated"):
+        update(ours=ours, theirs=theirs)
+
+
+def test_a_colleagues_build_needs_consent_although_this_computer_has_deployed_others(update):
+    record_builds("n1", {"0.8.0-a"})
+    record_builds("n2", {"0.10.0-a"})
+    with pytest.raises(DeployError, match="may be outdated"):
+        update(("build", "0.10.0-a"))
 
 
 def test_the_changes_show_no_secret():
