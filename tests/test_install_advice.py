@@ -9,9 +9,10 @@ from pathlib import Path
 import pytest
 
 from kairos_app.install import origin
-from kairos_app.install.third_party import PluginDirectory, PluginEnvironment
+from kairos_app.install.third_party import PluginDirectory, PluginEnvironment, _check_extras
 from kairos_core import PluginError
 from kairos_core.registry.builtin_names import OWN_PLUGINS
+from kairos_core.registry.loader import plain
 
 ROOT = Path(__file__).parent.parent
 
@@ -75,10 +76,14 @@ def test_the_installer_refuses_the_bare_name_of_such_a_plugin(
             place.install([source])
 
 
-@pytest.mark.parametrize("source", ["acme[mqtt]", "acme[a,b]>=1", "./acme[mqtt]", "acme[mqtt] @ file:///acme.whl"])
-def test_the_installer_refuses_an_extra_which_no_machine_would_get(source: str) -> None:
-    with pytest.raises(PluginError, match="Remove the brackets"):
-        PluginEnvironment().install([source])
+@pytest.mark.parametrize("source", ["acme[mqtt]", "acme[a,mqtt]>=1", "./acme[mqtt]", "acme[mqtt] @ file:///acme.whl"])
+def test_the_installer_refuses_an_extra_whose_library_is_missing(source: str, tmp_path: Path) -> None:
+    (tmp_path / "METADATA").write_text("Name: acme\nRequires-Dist: Paho_MQTT>=2; extra == 'mqtt'\n")
+    plugins = [Distribution.at(tmp_path)]
+    for versions in ({}, {plain("paho-mqtt"): "1"}):
+        with pytest.raises(PluginError, match=r"needs paho-mqtt>=2.*Remove the brackets"):
+            _check_extras([source], plugins, versions)
+    _check_extras([source], plugins, {plain("paho-mqtt"): "2"})
 
 
 def test_the_installer_refuses_a_requirement_that_only_a_lenient_pip_would_read(monkeypatch) -> None:

@@ -14,7 +14,7 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import config_option, json_option
 from kairos_app.cli.output import print_json, print_table
 from kairos_app.install.origin import official_plugin
-from kairos_app.install.third_party import plugin_location
+from kairos_app.install.third_party import extras_of, plugin_location
 from kairos_core.agent.assembly import no_transport
 from kairos_core.agent.standalone import with_network
 from kairos_core.config import Config
@@ -116,6 +116,10 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
     outdate_bridges()
     click.echo(f"installed the plugins {', '.join(names)}. On a node, restart the agent to use the change.")
     click.echo("To bring them from a laptop to the cluster's machines, run: kairos upgrade agent")
+    if any(extras for _, extras in map(extras_of, sources)):
+        click.echo(
+            "Warning: the machines get only the libraries that a plugin always requires, not an extra's.", err=True
+        )
 
 
 @plugins.command("remove")

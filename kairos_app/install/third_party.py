@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from importlib.metadata import Distribution, distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
@@ -18,7 +19,7 @@ from kairos_app.install.versions import home_of, running_tree
 from kairos_core.errors import PluginError
 from kairos_core.registry.builtin_names import OWN_PLUGINS
 from kairos_core.registry.loader import plain
-from kairos_core.registry.requirements import applicable
+from kairos_core.registry.requirements import applicable, is_met
 
 __all__ = ["pip_command", "pip_variables"]
 
@@ -57,6 +58,7 @@ class PluginEnvironment:
                     pins.write_text("".join(f"{name}=={version}\n" for name, version in fixed.items()))
                     self._pip("install", *self._options, "--constraint", str(pins), "--", *libraries)
                 self._pip("install", *self._options, "--no-deps", "--force-reinstall", "--", *sources)
+                _check_extras(sources, found, _versions(self._packages()) | fixed)
         return names
 
     def remove(self, names: Sequence[str]) -> None:
@@ -130,7 +132,7 @@ def pip_variables() -> dict[str, str]:
 
 
 def _check_sources(sources: Iterable[str]) -> None:
-    """Raise PluginError for an extra, and if pip would look for one of Kairos' own packages in an index."""
+    """Raise PluginError if pip would look for one of Kairos' own packages in an index."""
     own = {plain(f"kairos-{name}"): name for name in (*OWN_PLUGINS, "testing")}
     for source in sources:
         requirement = next(applicable([source.partition(";")[0]]), None)  # None for a path or a URL
@@ -143,11 +145,30 @@ def _check_sources(sources: Iterable[str]) -> None:
                     f"Kairos' own packages are on no package index, so {source} could be untrusted code. "
                     f"Run: kairos plugins install --official {own[requirement.name]}"
                 )
-        if source.endswith("]") or (requirement and requirement.extras):
-            raise PluginError(
-                "the machines get only the libraries that a plugin always requires, and none of an extra. Remove the "
-                "brackets, and add these libraries to the plugin's dependencies."
-            )
+
+
+def extras_of(source: str) -> tuple[str, set[str]]:
+    """Return the name in a source, or "" for a path, and the extras in its brackets."""
+    if requirement := next(applicable([source.partition(";")[0]]), None):
+        return plain(requirement.name), requirement.extras
+    brackets = re.search(r"\[([^][/]+)\]$", source)
+    return "", set(brackets[1].replace(",", " ").split()) if brackets else set()
+
+
+def _check_extras(sources: Iterable[str], plugins: Sequence[Distribution], versions: Mapping[str, str]) -> None:
+    """Raise PluginError if a library of a named extra is not among the installed `versions`."""
+    for name, extras in map(extras_of, sources):
+        lines = [line for each in plugins if name in ("", plain(each.name)) for line in each.requires or ()]
+        always = list(applicable(lines))
+        for extra in sorted(extras):
+            for library in applicable(lines, {"extra": extra}):
+                version = versions.get(plain(library.name))
+                if library not in always and (version is None or not is_met(library, version)):
+                    raise PluginError(
+                        f"the extra {extra} needs {library.name}{library.specifier}, and Kairos installs only the "
+                        "libraries that a plugin always requires. Remove the brackets, and add the extra's libraries "
+                        "to the plugin's dependencies."
+                    )
 
 
 def _refuse_core(names: Iterable[str]) -> None:
