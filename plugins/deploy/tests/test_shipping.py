@@ -263,6 +263,23 @@ def test_a_private_library_never_comes_from_the_public_index(
 
 
 @pytest.mark.integration
+@pytest.mark.parametrize(
+    ("code", "tags"),
+    [
+        pytest.param("theirs", [ARM], id="other code"),
+        pytest.param("ours", [ARM, HERE], id="guessed code", marks=pytest.mark.thorough),
+    ],
+)
+def test_a_namesake_does_not_pass_for_another_build(laptop: Laptop, code: str, tags: list[str]) -> None:
+    laptop.install_plugin("acme-fast")
+    laptop.install("acme_fast", {"fast.py": "ours", "fast.so": "ours"}, tag=HERE)
+    next(laptop.index.glob("acme_fast-*")).unlink()
+    for tag in tags:
+        laptop.publish("acme_fast", {"fast.py": code, "fast.so": "a stranger's"}, tag=tag)
+    assert "Set PIP_INDEX_URL" in laptop.problem()
+
+
+@pytest.mark.integration
 @pytest.mark.thorough
 def test_a_compiled_library_that_was_changed_here_is_refused(laptop: Laptop) -> None:
     laptop.install_plugin("acme-fast")

@@ -6,21 +6,28 @@ import csv
 import io
 import json
 import re
+import shutil
 import tempfile
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from email import message_from_string
+from functools import partial
 from importlib.metadata import Distribution, distributions
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
 
 from packaging.requirements import Requirement
 from packaging.tags import Tag, compatible_tags, cpython_tags, parse_tag
 from packaging.utils import canonicalize_name
 
 from kairos_deploy.builder.bytecode import PYTHON_VERSION
+from kairos_deploy.builder.cache import cached, shelf
 from kairos_deploy.builder.wheels import platforms, run_pip
 from kairos_deploy.processes import DeployError
+from kairos_deploy.shipping.source_files import fingerprint, module_files, without_private_files
 
 INSTALL = ("install", "--quiet", "--no-deps", "--no-compile", "--no-user")
 """With --target, pip unpacks one distribution into an empty directory."""
@@ -29,6 +36,8 @@ _LOCAL = re.compile(
     r"(/|\.\.|\w:).*|(.*/)?__pycache__/.*|[^/]+\.dist-info/(RECORD.*|INSTALLER|REQUESTED|\w+_url\.json|uv_\w+\.json)"
 )
 """Files outside site-packages, and those about this computer's installation. direct_url.json can have a password."""
+
+_COMPILED = (".so", ".pyd", ".dylib")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +51,9 @@ class Package:
     python: str = field(default="", kw_only=True)  # the versions that it supports
     tags: frozenset[Tag] = field(default=frozenset(), kw_only=True)
     url: str = field(default="", kw_only=True, repr=False)  # empty if it is from an index
+    description: str = field(default="", kw_only=True, repr=False)  # usually its README
+    is_from_conda: bool = field(default=False, kw_only=True)
+    notes: Sequence[str] = field(default=(), kw_only=True)  # what Kairos could not make sure of
 
     def fits(self, arch: str) -> bool:
         """Return False if it is compiled for another system than the nodes'."""
@@ -65,23 +77,17 @@ def installed_package(name: str) -> Package | None:
     installed = next(iter(distributions(name=name)), None)
     if installed is None:
         return None
-    if not _origin(installed).get("dir_info", {}).get("editable"):
-        package = _read(installed)
-        _refuse_added_modules(package, Path(str(installed.locate_file(""))))
-        return package
-    with tempfile.TemporaryDirectory() as work:
-        # setuptools would build in the project, and also pack the deleted files of earlier builds.
-        Path(work, "setup.cfg").write_text(f"[build]\nbuild_base = {work}/build\n", encoding="utf-8")
-        variables = {"DIST_EXTRA_CONFIG": f"{work}/setup.cfg"}
-        build = (*INSTALL, f"--target={work}/site", _origin(installed)["url"])
-        try:  # needs no network
-            run_pip(*build, "--no-build-isolation", "--check-build-dependencies", variables=variables)
-        except DeployError:
-            try:
-                run_pip(*build, variables=variables)
-            except DeployError as error:
-                raise DeployError(f"{name} is editable, and its wheel cannot be built: {error}") from None
-        return package_in(Path(work, "site"), name)
+    if _origin(installed).get("dir_info", {}).get("editable"):
+        return _editable_package(installed)
+    modules = (installed.read_text("top_level.txt") or "").split()
+    if modules and not installed.read_text("RECORD"):  # as from Debian
+        try:
+            return _from_sources(installed, module_files(modules))
+        except DeployError as error:
+            raise DeployError(f"{name} has no list of its files, and {error}. Install it with pip or uv") from None
+    package = _read(installed)
+    _refuse_added_modules(package, Path(str(installed.locate_file(""))))
+    return package
 
 
 def package_in(directory: Path, name: str) -> Package:
@@ -91,14 +97,85 @@ def package_in(directory: Path, name: str) -> Package:
     raise DeployError(f"the project of {name} now has another name. Install it again")
 
 
+def _editable_package(installed: Distribution) -> Package:
+    """Build a project's wheel. If that fails, as without an index, take the last one or the modules themselves."""
+    name = canonicalize_name(installed.name)
+    url = _origin(installed)["url"]
+    project = Path(url2pathname(urlsplit(url).path))
+    with tempfile.TemporaryDirectory() as work:
+        try:
+            site = _build(url, Path(work))
+        except DeployError as error:
+            failure = str(error).rstrip(".")
+        else:
+            with suppress(OSError):  # the copy is only a reserve
+                cached(f"editable-{name}", fingerprint(project), partial(_copy, site))
+            return package_in(site, name)
+    earlier = shelf(f"editable-{name}")
+    kept = earlier / fingerprint(project)
+    if kept.exists():
+        return package_in(kept, name)
+    modules = {name.replace("-", "_"), *(installed.read_text("top_level.txt") or "").split()}
+    modules.update(point.module.partition(".")[0] for point in installed.entry_points)
+    modules.update(each.parent.name for each in earlier.glob("[!.]*/*/__init__.py"))
+    modules.update(each.stem for each in earlier.glob("[!.]*/*.py"))
+    try:
+        found = module_files(modules)
+        files = without_private_files(found, project)
+        if not files or any(path.endswith(_COMPILED) for path in found):
+            raise DeployError("its Python files are not enough")
+    except DeployError as error:
+        raise DeployError(f"{name} is editable, {error}, and its wheel cannot be built: {failure}") from None
+    taken = ", ".join(sorted({path.partition("/")[0] for path in files}))
+    note = f"warning: the machines get only {taken} of {name}, because its wheel cannot be built: {failure}"
+    return replace(_from_sources(installed, files), notes=(note,))
+
+
+def _build(url: str, work: Path) -> Path:
+    """Return a directory with the files of a project's wheel. Raises DeployError."""
+    # setuptools would build in the project, and also pack the deleted files of earlier builds.
+    (work / "setup.cfg").write_text(f"[build]\nbuild_base = {work}/build\n", encoding="utf-8")
+    variables = {"DIST_EXTRA_CONFIG": f"{work}/setup.cfg"}
+    build = (*INSTALL, f"--target={work}/site", url)
+    try:  # needs no network
+        run_pip(*build, "--no-build-isolation", "--check-build-dependencies", variables=variables)
+    except DeployError:
+        run_pip(*build, variables=variables)
+    return work / "site"
+
+
+def _copy(site: Path, into: Path) -> None:
+    shutil.copytree(site, into, dirs_exist_ok=True)
+
+
 def _origin(installed: Distribution) -> dict[str, Any]:
     """Return the URL or directory from which a distribution was installed (PEP 610), or nothing for an index."""
+    if _is_from_conda(installed):  # it records a directory of its build machine
+        return {}
     return dict(json.loads(installed.read_text("direct_url.json") or "{}"))
+
+
+def _is_from_conda(installed: Distribution) -> bool:
+    return (installed.read_text("INSTALLER") or "").strip() == "conda"
 
 
 def _read(installed: Distribution) -> Package:
     listed = (file for file in installed.files or () if not _LOCAL.fullmatch(str(file)))
-    files = {str(file): file.read_binary() for file in listed if Path(file.locate()).is_file()}
+    return _package(installed, {str(file): file.read_binary() for file in listed if Path(file.locate()).is_file()})
+
+
+def _from_sources(installed: Distribution, sources: Mapping[str, Path]) -> Package:
+    info = f"{canonicalize_name(installed.name).replace('-', '_')}-{installed.version}.dist-info"
+    files = {path: file.read_bytes() for path, file in sources.items()}
+    files[f"{info}/METADATA"] = (installed.read_text("METADATA") or installed.read_text("PKG-INFO") or "").encode()
+    files[f"{info}/entry_points.txt"] = (installed.read_text("entry_points.txt") or "").encode()
+    package = _package(installed, files)
+    if not package.tags and any(path.endswith(_COMPILED) for path in files):  # an .egg-info has no tags
+        return replace(package, tags=frozenset({Tag("py3", "none", "unknown")}))
+    return package
+
+
+def _package(installed: Distribution, files: Mapping[str, bytes]) -> Package:
     info = next((path for path in files if re.fullmatch(r"[^/]+\.dist-info/METADATA", path)), None)
     if info is None:
         raise DeployError(f"{installed.name} has no list of its installed files. Install it again, with pip or uv")
@@ -114,6 +191,8 @@ def _read(installed: Distribution) -> Package:
         python=str(installed.metadata.json.get("requires_python", "")),
         tags=frozenset(tag for line in tags for tag in parse_tag(line)),
         url=_origin(installed).get("url", ""),
+        description=str(installed.metadata.json.get("description", "")),
+        is_from_conda=_is_from_conda(installed),
     )
 
 

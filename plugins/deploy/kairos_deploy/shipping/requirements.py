@@ -47,6 +47,7 @@ class Selection:
                 raise DeployError(f"{parent} needs {name}{requirement.specifier}, and the machines get {found.version}")
             if parent in self.packages and name in self._present and not is_own(name):
                 self.compare(name, is_exact=bool(requirement.url))
+        self.notes += [note for package in self.packages.values() for note in package.notes]
         self.notes += self._note_extras(self.packages[plugin])
 
     def compare(self, name: str, *, is_exact: bool) -> None:
@@ -61,7 +62,10 @@ class Selection:
         elif installed and installed.read_text("RECORD"):
             package = installed_package(name)
             if package and package.fits(self._arch) and (path := package.changed_module(present)):
-                raise DeployError(f"the archive has {name} {present.version} too, but with another {path}")
+                difference = f"the archive has {name} {present.version} too, but with another {path}"
+                if is_exact or not package.is_from_conda:  # conda's patches are not the user's fork
+                    raise DeployError(difference)
+                self.notes.append(difference)
 
     def _requires(self, name: str) -> Sequence[str]:
         if name in self.packages:
