@@ -93,6 +93,15 @@ def test_so_does_one_without_python_files(python, laptop):
     assert files.get("fast.so") == b"arm", said
 
 
+def test_a_namesake_with_only_the_build_tools_template_is_not_shipped(laptop):
+    template = 'from .fast import *\n\nif hasattr(fast, "__all__"):\n    __all__ = fast.__all__\n'
+    laptop.install_plugin("acme-fast")
+    install_unpublished(laptop, "acme_fast", {"fast/__init__.py": template, "fast/fast.so": "private"})
+    laptop.publish("acme_fast", {"fast/__init__.py": template, "fast/fast.so": "somebody else's"}, tag=ARM)
+    files, said = ship(sys.executable, laptop)
+    assert "fast/fast.so" not in files, said
+
+
 @pytest.mark.thorough
 def test_a_library_from_conda_gets_the_wheel_of_the_index(python, laptop):
     laptop.install_plugin("acme-fast")

@@ -31,6 +31,9 @@ _ONLY_THE_INDEX = {"PIP_EXTRA_INDEX_URL": " ", "PIP_FIND_LINKS": " "}
 _GENERATED = re.compile(r"(.*/)?(_*version_*|__config__|_distributor_init|_build_\w+)\.py")
 """Modules that a build writes, such as those of setuptools-scm and NumPy. They differ between builds of one source."""
 
+_TEMPLATE_LINE = re.compile(rb"\s*(#|$|from \S+ import |import |__\w+__ = |if hasattr\()")
+"""The lines with which a build tool, such as maturin, exports a compiled module. Anyone can guess them."""
+
 _OTHER_BUILD = ".other-build"
 """Marks a download from a place that lacks the installed files."""
 
@@ -126,12 +129,13 @@ def _wheel_in(place: Mapping[str, str], installed: Package, options: Sequence[st
 def _is_other_build(offered: Package, installed: Package) -> bool:
     """Return True if a wheel has the installed Python code, which the author of a namesake does not know.
 
-    A library without Python code is recognized by its description.
+    A library without Python code of its own is recognized by its description.
     """
     written = {path: content for path, content in installed.files.items() if not _GENERATED.fullmatch(path)}
     if replace(installed, files=written).changed_module(offered):
         return False
-    if any(content.strip() for path, content in written.items() if path.endswith(".py")):
+    lines = (line for path, content in written.items() if path.endswith(".py") for line in content.splitlines())
+    if not all(map(_TEMPLATE_LINE.match, lines)):
         return True
     description = installed.description.split()
     return len(description) >= MIN_DESCRIPTION and description == offered.description.split()
