@@ -51,7 +51,9 @@ class Recovery:
     """The Unix time of the backup if the operator has chosen an earlier one. Restore no data from after it."""
     rebuild: Rebuild | None = None
     lost: Collection[str] = ()
-    """The peer IDs of the offline masters that a restore has replaced. The cluster may still list them as members."""
+    """The peer IDs of the offline masters that a restore has given up. The cluster may still list them as members."""
+    offline: Collection[str] = ()
+    """The peer IDs of the other offline masters. The cluster shows them as removed, but they may return with data."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

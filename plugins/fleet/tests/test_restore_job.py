@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.recovery.choices import Cluster, Machine, choose_additional, choose_target, lost_masters
+from kairos_fleet.recovery.choices import AbsentMasters, Cluster, Machine, absent_masters, choose_additional, choose_target, lost_masters
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.tasks import carry_out
 from kairos_fleet.restore_requests import PREFIX, TOPIC, Progress, Request, Task
@@ -177,6 +177,19 @@ def test_a_restore_gives_up_the_offline_masters_and_the_namesake_of_the_new_one_
     namesake = replace(NEAR, peer="former", alive=False)
     machines = [FAR, OFF, NEAR, namesake, replace(OFF, peer="master")]
     assert lost_masters(["master", "unlisted", FAR.peer], machines, NEAR) == {"master", "unlisted", "former"}
+
+
+def test_an_offline_master_is_lost_only_if_no_master_is_online_or_it_was_reinstalled_or_forgotten() -> None:
+    first = Machine(peer="first", name="first", role="master/ha")
+    second = Machine(peer="second", name="second", role="master/ha", alive=False)
+
+    def absent(*machines: Machine) -> AbsentMasters:
+        return absent_masters(replace(cluster(), master_peers=["first", "second"], machines=[*machines, NEAR]), NEAR)
+
+    assert absent(first, second) == AbsentMasters(lost=set(), offline={"second"})
+    assert absent(replace(first, alive=False), second) == AbsentMasters(lost={"first", "second"})
+    assert absent(first, second, replace(FAR, name="second")) == AbsentMasters(lost={"second"}, offline=set())
+    assert absent(first) == AbsentMasters(lost={"second"}, offline=set())
 
 
 def test_a_restore_prefers_a_machine_without_pods_unless_another_is_a_spare() -> None:

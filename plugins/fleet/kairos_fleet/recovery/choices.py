@@ -97,9 +97,31 @@ def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[s
 
 
 def lost_masters(masters: Collection[str], machines: Sequence[Machine], target: Machine) -> set[str]:
-    """Return the offline machines that a restore on `target` gives up: the `masters`, and those with its name."""
+    """Return the offline machines that a restore on `target` replaces: the `masters`, and those with its name."""
     namesakes = {each.peer for each in machines if each.name == target.name}
     return {*masters, *namesakes} - {target.peer, *(each.peer for each in machines if each.alive)}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AbsentMasters:
+    """The masters that miss a restore. The fields are those of `Recovery`."""
+
+    lost: Collection[str] = ()
+    offline: Collection[str] = ()
+
+
+def absent_masters(cluster: Cluster, target: Machine) -> AbsentMasters:
+    """Decide whose volumes a restore on `target` gives up. `cluster` is the state before it.
+
+    While a master is online, a restore is no sign that the others are gone for good. Then a master counts as lost only
+    if the ledger has forgotten it, or if an online machine has its name.
+    """
+    absent = lost_masters(cluster.master_peers, cluster.machines, target)
+    if not any(each.alive for each in cluster.masters):
+        return AbsentMasters(lost=absent)
+    names = {each.name for each in cluster.machines if each.alive}
+    offline = {each.peer for each in cluster.masters if each.name not in names}
+    return AbsentMasters(lost=absent - offline, offline=offline)
 
 
 def forced_masters(requests: Mapping[str, Any]) -> list[str]:

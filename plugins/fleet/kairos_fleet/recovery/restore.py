@@ -22,7 +22,7 @@ from kairos_fleet.client.rollouts import Options, RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery import database
-from kairos_fleet.recovery.choices import Cluster, Machine, choose_target, lost_masters
+from kairos_fleet.recovery.choices import AbsentMasters, Cluster, Machine, absent_masters, choose_target, lost_masters
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.outside_release import OutsideRelease
@@ -108,8 +108,8 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
     )
 
 
-def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> set[str]:
-    """Show the plan of a restore, carry it out, and return `Recovery.lost`. Raises KairosError.
+def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> AbsentMasters:
+    """Show the plan of a restore, carry it out, and return the masters that have missed it. Raises KairosError.
 
     A dry run exits after the plan.
     """
@@ -142,10 +142,12 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> set[
         timeout,
     )
     print_lines(colleagues.settle(is_restore=True))
-    lost = lost_masters(cluster.master_peers, session.cluster.machines, target)
+    absent = absent_masters(cluster, target)
+    online = {each.peer for each in session.cluster.machines if each.alive}  # a master may have returned meanwhile
+    absent = replace(absent, lost=set(absent.lost) - online)
     if choice.new_network:  # the rebuild goes on, and gives its own advice
         rollback.follow()
-        return lost
+        return absent
     if not is_same_cluster:
         click.echo(f"{FETCH_KUBECONFIG} --replace")
     elif set(session.cluster.master_peers) != set(cluster.master_peers):
@@ -154,7 +156,7 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> set[
         count = len(cluster.master_peers) if is_external else 3
         click.echo(f"The restored cluster has one master now. To add more: kairos cluster grow --masters {count}")
     rollback.follow()
-    return lost
+    return absent
 
 
 def _instead_of_a_restore(cluster: Cluster) -> str:
@@ -276,7 +278,7 @@ def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine
 
 def _lost_volumes(cluster: Cluster, target: Machine) -> str:
     """Say what happens to the volumes of the lost masters, or return "" if none is lost."""
-    if not lost_masters(cluster.master_peers, cluster.machines, target):
+    if not absent_masters(cluster, target).lost:
         return ""
     return "Volumes keep their data. Those of a lost master can be restored next; --yes does so unasked."
 

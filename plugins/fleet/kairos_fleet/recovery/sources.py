@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -20,6 +20,7 @@ from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.files import file_digest
 from kairos_fleet.offsite.rebuild_state import RebuildState
+from kairos_fleet.recovery.choices import AbsentMasters
 from kairos_fleet.recovery.outside import Copies, Found, choose_backup, download_backup, read_copies, uids_of
 from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.protection import find_own_file
@@ -51,8 +52,8 @@ def restore_backup(request: Request) -> None:
     if is_rebuild:
         Rebuilder(request, Path(backup)).run()
         return
-    lost = restore_cluster(request.client, request.choice, request.options)
-    recover(Recovery(api=request.api, yes=request.options.yes, lost=lost))
+    absent = restore_cluster(request.client, request.choice, request.options)
+    recover(Recovery(api=request.api, yes=request.options.yes, lost=absent.lost, offline=absent.offline))
 
 
 def restore_outside_copy(request: Request, place: Destination, wanted: str | None) -> None:
@@ -117,7 +118,7 @@ def _keep_objects(request: Request, copies: Copies, found: Found, time: int | No
         say("If kubectl does not reach it: kairos get-kubeconfig --merge --replace")
     say(VOLUMES_FOLLOW.format(copies.place))
     if not request.options.dry_run:
-        _recover(request, copies, found, time)
+        _recover(request, copies, found, time, AbsentMasters())
 
 
 def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_replacement: bool) -> None:
@@ -128,16 +129,17 @@ def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_repl
         choice = replace(choice, force=True)  # the backup has another UID, but is from this cluster's file
     with _downloaded(copies, found) as path:
         choice = replace(choice, backup=str(path), release=OutsideRelease.of_backup(copies, found, path))
-        lost = restore_cluster(request.client, choice, request.options)
+        absent = restore_cluster(request.client, choice, request.options)
     if is_replacement:  # the network's ledger may have been lost with its machines
         click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
-    _recover(request, copies, found, found.earlier_time, lost)
+    _recover(request, copies, found, found.earlier_time, absent)
 
 
-def _recover(request: Request, copies: Copies, found: Found, time: int | None, lost: Collection[str] = ()) -> None:
+def _recover(request: Request, copies: Copies, found: Found, time: int | None, absent: AbsentMasters) -> None:
     copy = found.index.cluster_uid
     yes = request.options.yes
-    recover(Recovery(api=request.api, yes=yes, destination=copies.place, copy=copy, time=time, lost=lost))
+    recovery = Recovery(api=request.api, yes=yes, destination=copies.place, copy=copy, time=time)
+    recover(replace(recovery, lost=absent.lost, offline=absent.offline))
 
 
 def _is_from_another_network(request: Request, path: Path) -> bool:

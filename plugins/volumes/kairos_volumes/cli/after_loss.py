@@ -113,6 +113,8 @@ def _restore_all(
         replaces = _is_outdated(listed, recovery)
         try:
             volume = _after_repeated_order(client, listed) if listed["is_stranded"] or replaces else listed
+            if volume is not None and volume["machines"].partition(",")[0] in recovery.offline:
+                volume = {**volume, "is_stranded": False}  # the cluster only seems to have lost that master
             if volume is None or not (replaces or _announce(volume, source, yes=yes)):
                 continue
             handled.add(volume.get("group") or claim)
