@@ -5,7 +5,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from pathlib import Path
+
+__all__ = ["MirrorScope"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,6 +23,14 @@ class ReleaseFile:
     path: str
     checksums: str
     is_images: bool = False
+
+
+class MirrorScope(StrEnum):
+    """The nodes for which a machine's settings name a registry mirror, or a proxy, for the engine's own images."""
+
+    NONE = ""
+    NODE = "node"
+    CLUSTER = "cluster"
 
 
 class Upgrader(ABC):
@@ -56,6 +67,10 @@ class Upgrader(ABC):
     def has_copied_images(self) -> bool:
         """Return True if this machine got the engine's container images as a file, and so may reach no registry."""
         return False
+
+    def mirror_scope(self) -> MirrorScope:
+        """Return which nodes can pull the engine's images from a mirror because of this machine's settings."""
+        return MirrorScope.NONE
 
     async def local_files(self) -> Mapping[str, Path]:
         """Return the installed release's files, named as for `stage`, if this machine may be unable to download them.

@@ -12,14 +12,14 @@ import os
 import re
 import shutil
 from abc import abstractmethod
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
-from kairos_core.interfaces.upgrade import Upgrader
+from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
@@ -63,7 +63,7 @@ class BinaryUpgrader(Upgrader):
     """Upgrades an engine by replacing the binaries that are listed in `programs`.
 
     Any other file of a release is treated as an archive of container images. `arguments` are those that the user has
-    configured for the engine.
+    configured for the engine. `mirror` answers `mirror_scope`.
     """
 
     programs: tuple[str, ...]
@@ -76,8 +76,11 @@ class BinaryUpgrader(Upgrader):
     import_directory = ""
     """The directory, within the engine's data directory, whose image archives the engine imports while it runs."""
 
-    def __init__(self, disk: Disk, home: Home, *, arguments: Sequence[str] = ()) -> None:
+    def __init__(
+        self, disk: Disk, home: Home, *, arguments: Sequence[str] = (), mirror: Callable[[], MirrorScope] | None = None
+    ) -> None:
         self.disk = disk
+        self._mirror = mirror
         self._arguments = arguments
         self._file = f"{home.state}/upgrade.json"
         self._binaries = disk.path(f"{BINARIES}/.kairos-{self.engine}")
@@ -123,6 +126,9 @@ class BinaryUpgrader(Upgrader):
 
     def has_copied_images(self) -> bool:
         return any(self._images.glob("*/[!.]*"))
+
+    def mirror_scope(self) -> MirrorScope:
+        return self._mirror() if self._mirror else MirrorScope.NONE
 
     async def local_files(self) -> Mapping[str, Path]:
         if not await asyncio.to_thread(self.has_copied_images):

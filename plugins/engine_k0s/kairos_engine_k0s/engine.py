@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TypeVar
 
@@ -64,7 +65,7 @@ from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_k
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.teardown import tear_down
 from kairos_engine_k0s.tokens import format_tokens
-from kairos_engine_k0s.upgrade import K0sUpgrader
+from kairos_engine_k0s.upgrade import K0sUpgrader, mirror_scope
 from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.data_mounts import DataMounts, require_unmoved
 from kairos_sdk.engine.drain import Kubectl
@@ -368,7 +369,9 @@ class K0sEngine(Engine):
         return self._applied[0].datastore is not None or not (launch.spec.has_etcd or launch.spec.has_sqlite)
 
     def upgrader(self) -> K0sUpgrader:
-        return K0sUpgrader(self._disk, HOME, arguments=(*self._controller.in_force.args, *self._worker.in_force.args))
+        arguments = (*self._controller.in_force.args, *self._worker.in_force.args)
+        mirror = partial(mirror_scope, self._controller.config, self._disk)
+        return K0sUpgrader(self._disk, HOME, arguments=arguments, mirror=mirror)
 
     def _find_or_install(self) -> str:
         program = find_program(self._root)

@@ -2,19 +2,37 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
 
 from kairos_core import ReleaseFile
+from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_engine_k0s.binary import find_program, program_version
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.nested_settings import value_at
 
 BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
 """The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
 3.6, which k0s 1.34 has. Source: embedded-bins/Makefile.variables."""
 
 
+_MIRROR = re.compile(r"^[^#\n]*(registry\.mirrors\.|config_path\s*=)", re.MULTILINE)
 _BUNDLE_RENAMED = (1, 36, 1)
+
+
+def mirror_scope(config: Mapping[str, Any], disk: Disk) -> MirrorScope:
+    """Return which nodes get k0s' images from a mirror. `config` is `k0s.config`. Blocks.
+
+    Source: docs.k0sproject.io, configuration (spec.images) and runtime (containerd's drop-in files).
+    """
+    if value_at(config, "spec", "images", "repository"):
+        return MirrorScope.CLUSTER
+    drop_ins = disk.path("/etc/k0s/containerd.d").glob("*.toml")
+    has_mirror = any(_MIRROR.search(each.read_text(errors="replace")) for each in drop_ins)
+    return MirrorScope.NODE if has_mirror else MirrorScope.NONE
 
 
 class K0sUpgrader(BinaryUpgrader):

@@ -42,6 +42,9 @@ from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from kairos_core.interfaces.upgrade import MirrorScope
     from kairos_engine_k3s.upgrade import K3sUpgrader
 
 AGAIN = 600.0
@@ -58,7 +61,15 @@ class Installer:
     older one may not open its data. After `kairos upgrade kubernetes`, the settings no longer choose the version.
     """
 
-    def __init__(self, install: Install, disk: Disk, *, arguments: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self,
+        install: Install,
+        disk: Disk,
+        *,
+        arguments: tuple[str, ...] = (),
+        mirror: Callable[[], MirrorScope] | None = None,
+    ) -> None:
+        self._mirror = mirror
         self._install = install
         self._arguments = arguments
         self._disk = disk
@@ -72,7 +83,7 @@ class Installer:
         """The upgrader of this machine's k3s."""
         from kairos_engine_k3s.upgrade import K3sUpgrader  # noqa: PLC0415 - a node may never run Kubernetes
 
-        return K3sUpgrader(self._disk, HOME, self._install.source, arguments=self._arguments)
+        return K3sUpgrader(self._disk, HOME, self._install.source, arguments=self._arguments, mirror=self._mirror)
 
     def version_to_run(self, installed: str | None) -> str | None:
         """Return the version that `provide_program` will provide, if that is known. Raises EngineError."""

@@ -46,6 +46,12 @@ def with_registries(launch: Launch, settings: Registries, disk: Disk) -> Launch:
     )
 
 
+def mirrors_of(launch: Launch, disk: Disk) -> dict[str, Any]:
+    """Return the mirrors in the file that k3s reads, by registry. Blocks. Raises EngineError."""
+    mirrors = _read(disk.path(argument_value(launch.effective, _FLAG) or REGISTRIES)).get("mirrors")
+    return mirrors if isinstance(mirrors, dict) else {}
+
+
 def _config(access: Access, certificates: list[File]) -> dict[str, Any]:
     """Return a registry's entry in `configs`, and add the files that it names to `certificates`."""
     tls = _given(**vars(access.tls))

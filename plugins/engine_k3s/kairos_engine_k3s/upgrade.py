@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import filecmp
 import platform
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from kairos_core import ReleaseFile
+from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_engine_k3s.airgap import further_images_in, images_in, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import VERSION_SETTING
@@ -38,8 +39,16 @@ class K3sUpgrader(BinaryUpgrader):
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
     import_directory = "agent/images"
 
-    def __init__(self, disk: Disk, home: Home, source: Path | None = None, *, arguments: Sequence[str] = ()) -> None:
-        super().__init__(disk, home, arguments=arguments)
+    def __init__(
+        self,
+        disk: Disk,
+        home: Home,
+        source: Path | None = None,
+        *,
+        arguments: Sequence[str] = (),
+        mirror: Callable[[], MirrorScope] | None = None,
+    ) -> None:
+        super().__init__(disk, home, arguments=arguments, mirror=mirror)
         self._source = source
         self._assets = assets_of(platform.machine())
 

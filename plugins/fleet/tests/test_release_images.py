@@ -34,7 +34,13 @@ def test_an_older_agent_needs_images_if_this_computer_has_deployed_them(tmp_path
     (tmp_path / "k3s-releases" / OLD).mkdir(parents=True)
     (tmp_path / "k3s-releases" / OLD / "k3s-airgap-images-amd64.tar.zst").touch()
     assert needs_of({}).needing == ["pi"]
+    assert not needs_of({}).offline, "it may have a mirror"
     assert needs_of({"has_copied_images": False}) == ImageNeeds([], [])
+
+
+def test_images_are_required_only_for_a_machine_that_reports_a_copy_and_no_mirror():
+    assert needs_of({"has_copied_images": True}).offline == ("pi",)
+    assert needs_of({"has_copied_images": True, "mirror": "node"}) == ImageNeeds(["pi"], [])
 
 
 def test_an_older_agent_gets_only_one_archive():

@@ -11,7 +11,15 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_fleet.recovery.choices import AbsentMasters, Cluster, Machine, absent_masters, choose_additional, choose_target, lost_masters
+from kairos_fleet.recovery.choices import (
+    AbsentMasters,
+    Cluster,
+    Machine,
+    absent_masters,
+    choose_additional,
+    choose_target,
+    lost_masters,
+)
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore.tasks import carry_out
 from kairos_fleet.restore_requests import PREFIX, TOPIC, Progress, Request, Task

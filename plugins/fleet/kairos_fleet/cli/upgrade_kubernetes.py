@@ -26,6 +26,7 @@ from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.kept_downloads import download_directory
 
 
@@ -56,13 +57,21 @@ def kubernetes(
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
     has_database = client.api.status().get("has_external_datastore") is True
     needs = ImageNeeds.read(client.api, machines)
+    is_optional = is_implied and bool(needs.needing) and not needs.offline
     if is_implied and needs.needing:
         images = True
         click.echo(f"{needs.explain()}.", err=True)
     current = (Definition.from_json(client.definition) or Definition()).kubernetes
     with download_directory(f"{upgrader.engine} {version}") as downloads:
         source = ReleaseSource(place or upgrader.url, downloads)
-        target, files = get_release(source, upgrader, version, architectures_of(machines), images=images)
+        architectures = architectures_of(machines)
+        try:
+            target, files = get_release(source, upgrader, version, architectures, images=images)
+        except OperationError as error:
+            if not is_optional:
+                raise
+            target, files = get_release(source, upgrader, version, architectures, images=False)
+            click.echo(needs.warn_of_pulls(str(error)), err=True)
         if images:
             target = with_further_images(target, current)
         needs.check(target)

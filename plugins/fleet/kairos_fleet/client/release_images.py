@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from kairos_app.api.client import ApiClient
+from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_fleet.definition.kubernetes_target import Target, is_archive
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
@@ -17,10 +18,14 @@ SHOWN = 3
 
 @dataclass(frozen=True, slots=True)
 class ImageNeeds:
-    """The names of the machines that got their images as a file, and of those with an `older` agent."""
+    """The names of the machines that got their images as a file, and of those with an `older` agent.
+
+    The `offline` ones among the first report no registry mirror. The others have one, or are too old to say anything.
+    """
 
     needing: Sequence[str] = ()
     older: Sequence[str] = ()
+    offline: Sequence[str] = field(default=(), kw_only=True)
 
     @classmethod
     def read(cls, api: ApiClient, machines: Sequence[Machine]) -> ImageNeeds:
@@ -28,19 +33,36 @@ class ImageNeeds:
         inventories = api.get("inventory")
         needing = []
         older = []
+        offline = []
+        masters = (inventories.get(str(each.peer), {}) for each in machines if each.is_master)
+        has_common_mirror = any(each.get("mirror") == MirrorScope.CLUSTER for each in masters)
         for each in machines:
-            has_copy = inventories.get(str(each.peer), {}).get("has_copied_images")
+            inventory = inventories.get(str(each.peer), {})
+            has_copy = inventory.get("has_copied_images")
+            if has_copy and not (has_common_mirror or inventory.get("mirror")):
+                offline.append(each.name)
             if has_copy or (has_copy is None and _has_deploy_brought(each.kubernetes)):
                 needing.append(each.name)
             if has_copy is None and each.engine:
                 older.append(each.name)
-        return cls(needing, older)
+        return cls(needing, older, offline=tuple(offline))
 
     def explain(self) -> str:
         """Return why images are sent unasked."""
+        if not self.offline:
+            return (
+                f"The images of {_listed(self.needing)} came as a file, so the new ones are sent if the source has them"
+            )
         return (
-            f"The images of {_listed(self.needing)} came as a file, so the new ones are needed too. If all machines "
+            f"The images of {_listed(self.offline)} came as a file, so the new ones are needed too. If all machines "
             "reach a registry, add --no-images"
+        )
+
+    def warn_of_pulls(self, reason: str) -> str:
+        """Return the warning for an upgrade that goes on without the images, which its source cannot give."""
+        return (
+            f"Warning: no images of Kubernetes are sent, so {_listed(self.needing)} must pull them from a registry. "
+            f"{reason}"
         )
 
     def check(self, target: Target) -> None:
