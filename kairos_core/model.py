@@ -229,6 +229,7 @@ class NodePlan:
     worker_token: SecretStr | None = None
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
     pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # for workers; see `EngineStatus`
+    lacks_reserve: bool = field(default=False, kw_only=True)  # the cluster keeps no memory back; see `EngineStatus`
 
     def check(self) -> None:
         """Raise EngineError if this Kubernetes configuration is invalid for every engine."""
@@ -450,6 +451,7 @@ class EngineStatus:
     withdraws them. `lacks_pod_network` qualifies the state `ready`: Kubernetes runs, but the Node is not Ready until
     the pod network that the user installs runs here. `finding` qualifies the state `failed`: the doctor shows it
     instead of its advice to read the log. A master reports `pod_ranges` if its workers must know them before they join.
+    It reports `lacks_reserve` if it keeps no memory back from pods by default. New nodes then keep none back either.
     """
 
     state: EngineState
@@ -463,6 +465,7 @@ class EngineStatus:
     lacks_pod_network: bool = field(default=False, kw_only=True)
     finding: Finding | None = field(default=None, kw_only=True)
     pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)
+    lacks_reserve: bool = field(default=False, kw_only=True)
 
 
 class Reachability(StrEnum):

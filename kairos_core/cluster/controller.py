@@ -419,6 +419,8 @@ def _share(base: Actions, view: View, spec: Spec, decision: Decision) -> Actions
         value["node_ip"] = local.attachment.node_ip
     if local.engine.pod_ranges:
         value["pods"] = list(local.engine.pod_ranges)
+    if local.engine.lacks_reserve:
+        value["lacks_reserve"] = True
     server = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", value)
     share = dict(tokens_to_share(view, decision, local))
     if is_ready or local.engine.nodes:  # only an API server that answers lists them

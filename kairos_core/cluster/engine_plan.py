@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 
 from kairos_core.cluster import roles
@@ -13,6 +14,9 @@ from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import View
 from kairos_core.model import Join, NodePlan, Role
 from kairos_core.settings import SecretStr
+
+_BEFORE_RESERVE = re.compile(r"0\.[0-6]\.")
+"""The versions of Kairos that have no memory reserve."""
 
 
 def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: Join | None) -> Actions:
@@ -36,6 +40,7 @@ def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: J
         worker_token=_worker_token(base.local, decision, joins=join is not None) if role.is_master else None,
         revocations=len(view.revoked) if role.is_master else 0,
         pod_ranges=() if role.is_master else _pod_ranges(view, decision),
+        lacks_reserve=_lacks_reserve(view, decision),
     )
     return replace(base, plan=plan)
 
@@ -44,6 +49,15 @@ def _pod_ranges(view: View, decision: Decision) -> tuple[str, ...]:
     masters = roles.masters(view, decision)
     servers = (each for each in view.servers if each.cluster_id == decision.cluster_id and each.peer in masters)
     return max((each.pod_ranges for each in servers), default=())
+
+
+def _lacks_reserve(view: View, decision: Decision) -> bool:
+    """Return True if a master keeps no memory back. During a restore, the former masters decide."""
+    masters = roles.masters(view, decision)
+    servers = [each for each in view.servers if each.cluster_id == decision.cluster_id]
+    deciding = [each for each in servers if each.peer in masters] or servers
+    versions = (view.nodes[each.peer].version for each in deciding if each.peer in view.nodes)
+    return any(each.lacks_reserve for each in deciding) or any(map(_BEFORE_RESERVE.match, versions))
 
 
 def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:

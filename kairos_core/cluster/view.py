@@ -105,6 +105,7 @@ class ApiServer:
     port: int = API_PORT
     node_ip: str = field(default="", kw_only=True)
     pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # see `EngineStatus`
+    lacks_reserve: bool = field(default=False, kw_only=True)  # see `EngineStatus`
 
 
 @dataclass(frozen=True, slots=True)

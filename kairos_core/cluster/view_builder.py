@@ -424,7 +424,10 @@ def _read_server(entry: Entry, _: str) -> Row | None:
     endpoint = str(entry.content["endpoint"])[:255]
     node_ip = str(entry.content.get("node_ip", ""))[:255]
     pods = tuple(str(ip_network(str(each), strict=False)) for each in entry.content.get("pods", ())[:2])
-    server = ApiServer(entry.author, cluster_id, endpoint, port, node_ip=node_ip, pod_ranges=pods)
+    lacks_reserve = entry.content.get("lacks_reserve") is True
+    server = ApiServer(
+        entry.author, cluster_id, endpoint, port, node_ip=node_ip, pod_ranges=pods, lacks_reserve=lacks_reserve
+    )
     return (cluster_id, entry.author), server
 
 

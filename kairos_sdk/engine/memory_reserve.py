@@ -5,17 +5,18 @@ An eviction threshold would not do: the kubelet checks it every ten seconds, and
 
 A reserve lowers what pods may request, so a node gets it unasked only if Kubernetes is installed with it. A marker
 among the service's files records that. An older Kairos removes the marker together with the flag, so upgrading again
-changes nothing either.
+changes nothing either. A node that joins follows the masters, so that it has room for the pods of an equal machine.
 """
 
 from __future__ import annotations
 
+import copy
 import os
 import re
 from collections.abc import Sequence
 
 from kairos_core.errors import EngineError
-from kairos_core.model import Command, Finding, Remedy, Severity
+from kairos_core.model import Command, Finding, NodePlan, Remedy, Severity
 from kairos_core.settings import Settings, setting
 from kairos_sdk.engine.kubelet_memory import KubeletOptions
 from kairos_sdk.service.definition import MARK, File, Home
@@ -47,7 +48,7 @@ class ReserveSettings(Settings):
     """The section `memory_reserve`, which all engines read. Older versions ignore an unknown section, but no key."""
 
     enabled: bool | None = setting(
-        default=None, description="keep memory back from pods; default: on nodes that were installed with a reserve"
+        default=None, description="keep memory back from pods; default: in clusters that were created with a reserve"
     )
 
 
@@ -71,6 +72,17 @@ class MemoryReserve:
         self._disk = disk
         self._enabled = settings.enabled if settings else None
         self._marker = File(f"{home.state}/reserves-memory", f"{MARK}\n", restarts=False)
+        self._is_for_new_nodes = True
+
+    def for_plan(self, plan: NodePlan) -> MemoryReserve:
+        """Return the reserve for applying a plan: a new node gets none by default if its cluster has none."""
+        reserve = copy.copy(self)
+        reserve._is_for_new_nodes = not plan.lacks_reserve
+        return reserve
+
+    def is_lacking(self, kubeconfig: str) -> bool:
+        """Return a master's `EngineStatus.lacks_reserve`."""
+        return not (self._enabled or self._is_default(kubeconfig))
 
     def flag(self, kubelet: KubeletOptions, kubeconfig: str, *, has_control_plane: bool) -> str | None:
         """Return the kubelet's flag as `name=value`, or None if this node gets no reserve from Kairos.
@@ -101,14 +113,14 @@ class MemoryReserve:
         return (Finding("memory", Severity.NOTE, message, remedy, code="memory-not-reserved"),)
 
     def _is_default(self, kubeconfig: str) -> bool:
-        """Return True if Kubernetes was installed with a reserve, or is not installed yet."""
+        """Return True if Kubernetes was installed with a reserve, or will be."""
         try:
             state = self._disk.state()
         except EngineError:  # damaged, or a preview runs without root
             state = DiskState()
         if self._marker.path in state.files or os.path.exists(self._disk.path(self._marker.path)):
             return True
-        if state.service:
+        if state.service or not self._is_for_new_nodes:
             return False
         # A restore on a new machine records the directory, and may create the kubeconfig before there is a service.
         return bool(state.data_directory) or not os.path.exists(self._disk.path(kubeconfig))

@@ -258,6 +258,21 @@ def test_the_last_master_does_not_wait_for_a_first_master_that_leaves() -> None:
     assert actions_for(last_master(), local(B)).phase == "ready"
 
 
+def test_a_node_follows_a_master_that_lacks_the_memory_reserve_but_no_other_member() -> None:
+    published = actions_for(view(A), local(A, engine=replace(READY, lacks_reserve=True))).publish
+    assert [each.value["lacks_reserve"] for each in published if each.bucket == "clusters"] == [True]
+    for author, expected in ((B, True), (E, False)):
+        servers = (*view(D).servers, ApiServer(author, ID, "10.1.0.9", lacks_reserve=True))
+        assert actions_for(view(D, servers=servers), local(D)).plan.lacks_reserve is expected
+
+
+@pytest.mark.parametrize(("version", "expected"), [("0.6.0", True), ("0.7.0", False), ("0.60.0", False)])
+def test_a_master_from_before_the_memory_reserve_lacks_it(version: str, expected: bool) -> None:
+    seen = view(D)
+    nodes = {peer: replace(each, version=version) for peer, each in seen.nodes.items()}
+    assert actions_for(replace(seen, nodes=nodes), local(D)).plan.lacks_reserve is expected
+
+
 def test_workers_get_the_pod_networks_that_a_master_publishes() -> None:
     ranges = ("10.42.0.0/16", "fd42::/56")
     published = actions_for(view(A), local(A, engine=replace(READY, pod_ranges=ranges))).publish

@@ -142,7 +142,7 @@ class K0sEngine(Engine):
         plan = self._with_database(plan)
         lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
         self._profile = await asyncio.to_thread(cached_profile, self._disk, launch)
-        marker = await asyncio.to_thread(self._reserve.files, kubelet_kubeconfig(launch))
+        marker = await asyncio.to_thread(self._reserve.for_plan(plan).files, kubelet_kubeconfig(launch))
         self._health.failure.forget()  # k0s may restart
         self._program = await asyncio.to_thread(self._find_or_install)
         state = await asyncio.to_thread(self._disk.state)
@@ -399,7 +399,8 @@ class K0sEngine(Engine):
         else:
             worker = self._with_hardware_flags(worker, "k0scontroller", controller)
         launch = launch_of(plan, controller, worker, self._disk.read)
-        launch = with_reserve(launch, self._reserve, kubelet_options(self._disk, launch, self._controller.config))
+        kubelet = kubelet_options(self._disk, launch, self._controller.config)
+        launch = with_reserve(launch, self._reserve.for_plan(plan), kubelet)
         if inherits:
             launch = as_running(self._disk, launch)
         if launch.no_proxy is None:
@@ -467,6 +468,8 @@ class K0sEngine(Engine):
         # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
         if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
             return status
+        lacks_reserve = await asyncio.to_thread(self._reserve.is_lacking, kubelet_kubeconfig(launch))
+        status = replace(status, lacks_reserve=lacks_reserve)
         host = plan.attachment.endpoint or plan.attachment.node_ip
         status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
         await restart_kube_proxy(self._disk, self._program, launch, plan)

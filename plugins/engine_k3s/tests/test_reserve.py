@@ -1,5 +1,7 @@
 """The memory reserve in k3s' arguments. A fake supervisor records the restarts."""
 
+from dataclasses import replace
+
 import pytest
 from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 
@@ -47,6 +49,18 @@ async def test_a_worker_keeps_its_reserve_without_a_restart_and_gets_more_as_a_m
         assert await machine.reserves(WORKER) == ["--kubelet-arg=system-reserved=memory=640Mi"]
     assert machine.supervisor.orders() == ["restart k3s-agent", "start k3s-agent"]
     assert await machine.reserves(MASTER) == ["--kubelet-arg=system-reserved=memory=1280Mi"]
+
+
+async def test_a_new_node_gets_no_reserve_in_a_cluster_without_one_unless_it_is_turned_on(machine):
+    assert await machine.reserves(replace(WORKER, lacks_reserve=True)) == []
+    assert await machine.reserves(WORKER) == [], "other masters change no running node"
+    assert await machine.reserves(replace(WORKER, lacks_reserve=True), enabled=True)
+
+
+async def test_a_node_keeps_its_reserve_in_a_cluster_without_one(machine):
+    assert await machine.reserves(WORKER)
+    assert await machine.reserves(replace(WORKER, lacks_reserve=True))
+    assert machine.supervisor.orders() == ["restart k3s-agent", "start k3s-agent"]
 
 
 async def test_an_existing_worker_has_a_note_and_gets_no_reserve_as_a_master(machine):

@@ -35,7 +35,7 @@ from kairos_engine_kubeadm.health import Health
 from kairos_engine_kubeadm.kubelet import JOURNAL, SERVICE, data_mounts, wanted_service
 from kairos_engine_kubeadm.kubelet_config import KubeletConfig
 from kairos_engine_kubeadm.membership import Action
-from kairos_engine_kubeadm.paths import ETCD_CLIENT, HOME, KUBELET_CONFIG, KUBELET_DROP_INS, PKI
+from kairos_engine_kubeadm.paths import ETCD_CLIENT, HOME, KUBELET_CONFIG, KUBELET_DROP_INS, KUBELET_KUBECONFIG, PKI
 from kairos_engine_kubeadm.pod_network import PodNetwork
 from kairos_engine_kubeadm.ports import inbound
 from kairos_engine_kubeadm.preflight import examine
@@ -140,7 +140,8 @@ class KubeadmEngine(Engine):
                 bool(work.activity) or self._bootstrap.next_action(work.plan, work.secrets) is not Action.NOTHING
             )
             status = await self._health.status(None if is_joining else self._bootstrap.record(), work)
-            return replace(status, pods=self._pods())
+            lacks_reserve = self._reserve.is_lacking(KUBELET_KUBECONFIG)
+            return replace(status, pods=self._pods(), lacks_reserve=lacks_reserve)
         except EngineError as error:
             return EngineStatus(EngineState.FAILED, str(error))
 
@@ -195,7 +196,7 @@ class KubeadmEngine(Engine):
         settings = self._settings_for(plan)
         drop_in = KubeletConfig(self._disk, settings).drop_in()
         service = wanted_service(plan, settings, self._supervisor, kubelet, drop_in)
-        reserve = reserve_arguments(self._disk, settings, self._reserve)
+        reserve = reserve_arguments(self._disk, settings, self._reserve.for_plan(plan))
         steps = preview.steps(plan, settings, service, drop_in, reserve=reserve)
         return Preview(SERVICE, kubelet, tuple(steps), inbound(plan, settings))
 

@@ -113,11 +113,12 @@ class Reconciler:
         config = KubeletConfig(self._disk, self.settings)
         drop_in = config.drop_in()
         await finish_in_thread(config.converge)
-        reserve = reserve_arguments(self._disk, self.settings, self._reserve)
+        memory = self._reserve.for_plan(self.plan)
+        reserve = reserve_arguments(self._disk, self.settings, memory)
         settings = replace(self.settings, kubelet_args=(*self.settings.kubelet_args, *reserve))
         mounts = await asyncio.to_thread(data_mounts(self._disk, settings).file)
         wanted = wanted_service(self.plan, settings, self._supervisor, kubelet, drop_in, mounts=mounts.path)
-        later = (*wanted.read_later, *self._reserve.files(paths.KUBELET_KUBECONFIG), mounts)
+        later = (*wanted.read_later, *memory.files(paths.KUBELET_KUBECONFIG), mounts)
         await converge_service(self._supervisor, self._disk, replace(wanted, read_later=later))
         # kubeadm creates this directory only on masters. Without it, the kubelet logs an error every second.
         with suppress(OSError):

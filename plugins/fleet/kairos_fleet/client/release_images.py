@@ -50,9 +50,7 @@ class ImageNeeds:
     def explain(self) -> str:
         """Return why images are sent unasked."""
         if not self.offline:
-            return (
-                f"The images of {_listed(self.needing)} came as a file, so the new ones are sent if the source has them"
-            )
+            return f"The images of {_listed(self.needing)} came as a file, so the new ones are sent if possible"
         return (
             f"The images of {_listed(self.offline)} came as a file, so the new ones are needed too. If all machines "
             "reach a registry, add --no-images"
