@@ -20,4 +20,4 @@ def register_commands(register: Register[click.Command]) -> None:
 
 @hookimpl
 def register_loss_handler(register: Register[LossHandler]) -> None:
-    register("access", lambda: import_module("kairos_app.builtin.access.loss_handler").AccessLossHandler())
+    register("colleagues", lambda: import_module("kairos_app.builtin.access.loss_handler").AccessLossHandler())

@@ -50,7 +50,7 @@ class Etcd:
     def __init__(self, credentials: Sequence[Path]) -> None:
         self._credentials = credentials
 
-    async def members(self) -> list[Member]:
+    async def list_members(self) -> list[Member]:
         """Return the members that this one knows."""
         return [_member(each) for each in parts(await self._call("MemberList"), 2)]
 
@@ -78,7 +78,7 @@ async def remove_node(kubectl: Kubectl, etcd: Etcd | None, name: str) -> None:
     if etcd is None:
         return
     own = node.addresses if node and node.is_control_plane else ()
-    if remaining := [each for each in await etcd.members() if _belongs_to(each, name, own)]:
+    if remaining := [each for each in await etcd.list_members() if _belongs_to(each, name, own)]:
         in_use = await kubectl.node_addresses()  # an older k3s uses the host name, which two machines may share
         for member in (each for each in remaining if each.hosts.isdisjoint(in_use)):
             _log.warning("removing %s from etcd, which has outlived its Node", member.name or name)
@@ -91,7 +91,7 @@ async def _delete(kubectl: Kubectl, etcd: Etcd | None, node: ClusterNode) -> Non
         while not (await asyncio.wait([deletion], timeout=LOOK_AT_DELETION))[0]:
             if etcd and node.is_control_plane and not node.is_silent:
                 with suppress(EngineError):  # the deletion itself reports the cluster's errors
-                    if all(each.hosts.isdisjoint(node.addresses) for each in await etcd.members()):
+                    if all(each.hosts.isdisjoint(node.addresses) for each in await etcd.list_members()):
                         await kubectl.release(node.name, NODE_FINALIZER)
         deletion.result()
     except EngineError:

@@ -91,7 +91,7 @@ class Members:
     def __init__(self, *names: str) -> None:
         self.listed = [removal.Member(at, name, frozenset({f"10.0.0.{at}"})) for at, name in enumerate(names, 1)]
 
-    async def members(self) -> list[removal.Member]:
+    async def list_members(self) -> list[removal.Member]:
         return list(self.listed)
 
     async def remove(self, member: removal.Member) -> None:

@@ -36,6 +36,9 @@ class FakeAction(Action):
     async def difference(self, target):
         return ""
 
+    async def copies_in(self, target):
+        return ()
+
     async def apply(self, order):
         self.log.append(self.name)
         await self.gate.wait()
