@@ -102,7 +102,7 @@ async def test_a_machine_publishes_its_new_version_however_short_the_restart_was
     write_k3s(tmp_path / "usr/local/bin/k3s", "v1.33.1+k3s1")
     engine, published = K3sEngine(root=tmp_path), {}
     await engine.upgrader().stage(OLD, {"k3s": write_k3s(tmp_path / "download/k3s", OLD)})
-    host = SimpleNamespace(engine=engine, cluster=None, me=Member(ME), state_directory=tmp_path)
+    host = SimpleNamespace(engine=engine, cluster=None, me=Member(ME), state_directory=tmp_path, seeds=())
     host.engine_maintenance, host.publish = nullcontext, published.__setitem__
     fleet = SimpleNamespace(host=host, directory=tmp_path, rollouts=SimpleNamespace(orders=dict))
     fleet.inventory = Inventory(host, holds_backups=False)
