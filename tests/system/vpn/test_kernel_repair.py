@@ -168,7 +168,7 @@ async def test_traffic_returns_after_any_piece_of_kernel_state_is_removed_or_cha
 
     for agent, own in scene.own.items():
         await agent.stop()
-        await agent.machine.run("kairos", "uninstall", "--purge", "--yes", timeout=STARTED)
+        await agent.machine.run("kairos", "uninstall", "--purge", "--yes", "--force", timeout=STARTED)
         async with asyncio.timeout(REPAIRED):
             while any(piece in own and piece[:6] != "sysctl" for piece in await read_pieces(agent.machine)):
                 pass
