@@ -149,7 +149,8 @@ def _saved_refusal(cluster: SavedCluster) -> str:
     """Return why the cluster needs this master, or ""."""
     it = cluster.situation
     me = it.view.me
-    if not (it.nodes | it.masters) - {me}:
+    dependants = {peer for peer in it.nodes if it.view.wish_of(peer) is not Role.NONE}
+    if not (dependants | it.masters) - {me}:
         return ""
     online = asyncio.run(_answering(cluster, it.masters - {me}))
     view = replace(it.view, alive=frozenset({me, *online}))
