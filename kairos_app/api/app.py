@@ -15,13 +15,14 @@ from starlette.exceptions import HTTPException
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.routing import Route as StarletteRoute
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from kairos_app.api import members, node_removal, ping, sign_in, signed_orders, v1
 from kairos_app.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
 from kairos_app.api.concurrency import ConcurrencyLimit
 from kairos_app.api.openapi import openapi_operation
 from kairos_app.api.route import Call, Refusal, Route, error_response
+from kairos_app.api.status import WARNING_HEADER
 from kairos_app.control.interface import Control
 from kairos_core.errors import ConfigError, ControlError, KairosError, PluginError, UnknownServiceError
 from kairos_core.registry.builtin_names import is_own
@@ -142,6 +143,8 @@ class _Endpoint:
         except Exception:
             log.exception("%s %s failed because of a bug in Kairos or a plugin", request.method, scope["path"])
             response = error_response(Refusal(500, "defect", "internal error in the agent; see its log"))
+        if warning := self.control.warning_for_clients():
+            send = _with_header(send, WARNING_HEADER, warning)
         try:
             async with self.limit.slot(response, is_local=is_local(scope)):
                 await response(scope, receive, send)
@@ -164,6 +167,17 @@ class _Endpoint:
         )
         await self.control.refresh_after_sleep()
         return await operation.handler(call)
+
+
+def _with_header(send: Send, name: str, value: str) -> Send:
+    """Add a header to the response. That may be any ASGI app, such as a plugin's."""
+
+    async def send_with_header(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message = {**message, "headers": [*message.get("headers", ()), (name.lower().encode(), value.encode())]}
+        await send(message)
+
+    return send_with_header
 
 
 def _refusal(error: KairosError, message: str) -> Refusal:

@@ -35,6 +35,7 @@ from kairos_app.api.clusters import (
     new_cluster_file,
     selected_cluster,
 )
+from kairos_app.api.status import WARNING_HEADER
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 
@@ -364,6 +365,8 @@ class ApiClient:
         if sys.stderr.isatty() and not self._has_reported_delay:  # a command that polls has its own messages
             self._has_reported_delay = _report_slow_answer(connection.sock, endpoint)
         response = connection.getresponse()
+        if (warning := response.getheader(WARNING_HEADER)) and (notice := ClusterNotice.current()):
+            notice.warn(warning)
         self._expect_success(response, endpoint)
         return response
 

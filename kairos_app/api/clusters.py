@@ -245,6 +245,7 @@ class ClusterNotice:
         self.is_in_doubt = False
         """True if the user has other clusters too, and has not selected one."""
         self._line = ""
+        self._may_warn = True
 
     @staticmethod
     def current() -> ClusterNotice | None:
@@ -279,6 +280,18 @@ class ClusterNotice:
             reason = "because none was selected" if is_known else "of the agent or bridge that runs here"
             self._line = f"Cluster: {name}, {reason}. For another one ({listed}), add --cluster NAME."
         self.show()
+
+    def warn(self, warning: str) -> None:
+        """Print the bridge's warning about its cluster, once in a command."""
+        if self._may_warn and warning.isprintable():
+            self._may_warn = False
+            sys.stderr.write(f"Warning: {warning}\n")
+
+    @staticmethod
+    def omit_warning() -> None:
+        """Do not print that warning in the running command, whose own output has the same text."""
+        if notice := ClusterNotice.current():
+            notice._may_warn = False
 
     def show(self) -> None:
         """Print the line on standard error, which leaves the output for scripts as it is."""

@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError, NotFoundError
+from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
 from kairos_app.cli.output import print_json
@@ -93,6 +94,8 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if any(value not in (None, ()) for value in user_options.values()):
         raise click.UsageError("--role, --ttl, --namespace and --server require --user.")
     client = ApiClient(api)
+    if not network_id:
+        ClusterNotice.omit_warning()
     kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
     is_local = "server: https://127.0.0.1:" in kubeconfig and not direct
     if is_local:

@@ -193,7 +193,7 @@ def checked_network(client: ApiClient, wanted: str | None) -> str:
 
     actual: str = client.status()["network_id"]
     if wanted and network_id(wanted) != actual:
-        advice = "Omit --network-id, or select an agent of that network with --api."
+        advice = "Omit --network-id, start the bridge with it too, or select an agent of that network with --api."
         raise ControlError(f"the agent is in network {actual!r}, not {wanted!r}. {advice}")
     return actual
 

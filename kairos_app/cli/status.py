@@ -49,6 +49,8 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
     peer id.
     """
     client = ApiClient(api)
+    if node is None:
+        ClusterNotice.omit_warning()
 
     def read() -> str:
         document = client.status()

@@ -16,11 +16,12 @@ from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.order_service import SERVICE, OrderService
-from kairos_app.control.other_clusters import machines_of_other_clusters
+from kairos_app.control.other_clusters import examine_other_clusters, machines_of_other_clusters
 from kairos_app.control.ping import ping
 from kairos_app.control.refusals import NEEDS_ORDER, RoleRefusal
 from kairos_app.control.sleep_check import SleepCheck
 from kairos_app.control.tunnel_meter import TunnelMeter
+from kairos_app.health.summary import as_warning
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, total
@@ -355,6 +356,10 @@ class AgentControl(Control):
 
     def machines_of_other_clusters(self) -> Mapping[PeerId, MachineNames]:
         return machines_of_other_clusters(self._node)
+
+    def warning_for_clients(self) -> str:
+        elsewhere = examine_other_clusters(self._node)
+        return as_warning(elsewhere) if elsewhere else ""
 
     def absent_machines(self) -> Mapping[PeerId, str]:
         return {peer: machine.name for peer, machine in self._absent_machines().items()}

@@ -200,6 +200,10 @@ class Control(ABC):
         """Return the nodes that have the same token, but another network id."""
         return {}
 
+    def warning_for_clients(self) -> str:
+        """Return why every answer may be about another cluster than the client expects, or "". It is one ASCII line."""
+        return ""
+
     def absent_machines(self) -> Mapping[PeerId, str]:
         """Return the names of known machines that the status omits: removed ones, and those offline for days."""
         return {}

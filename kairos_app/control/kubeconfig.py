@@ -1,7 +1,9 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
 from kairos_app.control.interface import NotGrantedError
+from kairos_app.control.other_clusters import examine_other_clusters
 from kairos_app.control.refusals import NEEDS_ORDER
+from kairos_app.health.summary import as_warning
 from kairos_app.kubeconfig.api_servers import ranked_servers
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
@@ -19,6 +21,8 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     actions = node.reconciler.actions
     view = node.reconciler.look()
     decision = actions.decision
+    if elsewhere := examine_other_clusters(node):
+        raise ControlError(as_warning(elsewhere))
     if decision is None and (reason := node.reconciler.search_reason or node.listed.describe()):
         raise ControlError(f"this machine has not reached the cluster: {reason}. See: kairos doctor")
     if decision is None and node.kind == "operator" and view.alive <= {view.me}:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_app.control.machine_table import MachineTable
+from kairos_app.control.other_clusters import examine_other_clusters
 from kairos_app.control.peer_paths import find_paths
 from kairos_app.control.port_forwarding import find_forward
 from kairos_app.doctor.network_conflicts import examine_host_networks
@@ -123,6 +124,12 @@ class NodeReport:
         return MachineTable(self._node, situation, find_paths(self._node, states), details)
 
     def _summary(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
+        summary = self._judge(facts, findings)
+        if summary.code == "no-machines" and (elsewhere := examine_other_clusters(self._node)):
+            return replace(elsewhere, verdict=summary.verdict)
+        return summary
+
+    def _judge(self, facts: ClusterFacts, findings: Sequence[Finding]) -> Finding:
         node = self._node
         # A bridge with only a token, and no sign of a machine, is how users watch a new network form.
         if node.kind == "operator" and (node.config.paths or facts.situation.nodes or node.listed.describe()):

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from kairos_app.health.other_network_ids import examine_network_ids
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import roles
 from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.ledger.buckets import PEERS
-from kairos_core.model import PeerId
+from kairos_core.model import Finding, PeerId
 
 
 def machines_of_other_clusters(node: Node) -> dict[PeerId, MachineNames]:
@@ -30,3 +31,13 @@ def machines_of_other_clusters(node: Node) -> dict[PeerId, MachineNames]:
         for peer, (name, network_id) in claims.items()
         if peer not in own and network_id not in ("", node.reconciler.spec.rules.network_id)
     }
+
+
+def examine_other_clusters(node: Node) -> Finding | None:
+    """Return a finding if this is a bridge that knows machines of its token, but none of its own network id."""
+    if node.kind != "operator" or node.reconciler.actions.decision is not None:
+        return None
+    if any(each.kind == "node" for each in node.reconciler.look().nodes.values()):
+        return None
+    claimed = (each.other_cluster for each in machines_of_other_clusters(node).values())
+    return examine_network_ids(node.reconciler.spec.rules.network_id, claimed, has_file=bool(node.config.paths))

@@ -92,6 +92,11 @@ def _large_enough(network: IPv4Network) -> IPv4Network:
     return network
 
 
+def is_network_id(text: str) -> bool:
+    """Return True if `network_id` can return this text."""
+    return _NETWORK_ID.fullmatch(text) is not None
+
+
 def network_id(value: str) -> str:
     """Return a cluster's network ID: the configured text, or a valid ID derived from it.
 

@@ -64,6 +64,24 @@ async def check_local_commands(worker, configs):
     assert "stopped" in await kairos(worker, "engine stop", KAIROS_CLUSTER="stage")
 
 
+async def check_other_ids_are_named(lab, config):
+    laptop = Agent(await lab.add("stranger"))
+    laptop.configure(config)
+    bridge = await laptop.machine.start("kairos", "bridge", "--config", CONFIG, env=ENVIRONMENT)
+    await asyncio.sleep(30)
+    failing = ("get-kubeconfig", "ping stage-1", "logs stage-1", "backup create", "status stage-1")
+    for command, code in {"status": 0, "role list": 0, **dict.fromkeys(failing, 1)}.items():
+        said = await kairos(laptop, command, code)
+        assert said.count("machines with this token have 'stage', 'prod'") == 1, said
+        assert "--network-id ID" in said
+    await bridge.kill()
+    await laptop.machine.start("kairos", "bridge", "--config", CONFIG, "--network-id", "prod", env=ENVIRONMENT)
+    await asyncio.sleep(30)
+    assert "network id" not in await kairos(laptop, "role list")
+    assert "the only machine is ready" in await kairos(laptop, "status")
+    await laptop.machine.power_off()
+
+
 async def two_clusters(lab):
     install_engine(lab)
     network = Network.new(1, 0, operator=True)
@@ -78,6 +96,7 @@ async def two_clusters(lab):
     await asyncio.sleep(30)
     peer = (await prod.status())["me"]["peer"]
 
+    await check_other_ids_are_named(lab, network.cloud_config())
     await check_names(laptop, worker)
     await check_is_spared(laptop, peer)
     await kairos(laptop, f"role spare {peer}")
