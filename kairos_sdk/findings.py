@@ -14,6 +14,7 @@ from kairos_sdk.text import clean
 __all__ = [
     "DISK_READ_ONLY",
     "OTHER_MACHINES",
+    "PREDICTIVE_NOTES",
     "THIS_MACHINE",
     "Details",
     "commands_of",
@@ -31,6 +32,20 @@ OTHER_MACHINES = "other machines"
 
 DISK_READ_ONLY = "disk-read-only"
 """The code of a disk that refuses writes. It replaces the findings about the files that the agent cannot save."""
+
+PREDICTIVE_NOTES = frozenset(
+    (
+        "firewall-unclear",
+        "iptables-missing",
+        "k3s-flag-removed",
+        "nm-cloud-setup",
+        "no-service-route",
+        "pods-lack-ip-version",
+        "selinux-label-missing",
+        "selinux-policy-missing",
+    )
+)
+"""The codes of the notes which predict that Kubernetes or its pods fail."""
 
 MAX_SUBJECT = 400
 """Characters of a subject. A kind, a namespace and a name in Kubernetes have fewer than 350 together."""

@@ -43,7 +43,7 @@ COMMANDS: dict[str, Builtin] = {
         "kairos_app.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
     ),
     "doctor": Builtin(
-        "kairos_app.cli.doctor:doctor", "Check this node and its network, and suggest fixes.", "everyday"
+        "kairos_app.cli.doctor:doctor", "Check the cluster and this machine, and suggest fixes.", "everyday"
     ),
     "bridge": Builtin("kairos_app.cli.bridge:bridge", "Join the network from an administrator's computer.", "everyday"),
     "demo": Builtin("kairos_app.cli.demo:demo", "Run a demo cluster in namespaces on this machine.", "setup"),
@@ -101,6 +101,14 @@ COMMANDS: dict[str, Builtin] = {
         "kairos_app.cli.version:version", "Print the versions of Kairos, its plugins and the platform.", "other"
     ),
 }
+
+WITHOUT_SSH = {
+    "init": "On your laptop: write that file, with a new token.",
+    "generate-token": "Print only a token, for a file that you write.",
+    "install": "On each machine, with the file: start the agent.",
+    "get-kubeconfig": "On your laptop, with --merge: set up kubectl.",
+}
+"""The steps from a token to kubectl, which `kairos --help` lists in this order."""
 
 FOR_NODES = frozenset(("demo", "install", "start", "leave", "join", "uninstall", "plan", "engine", "self"))
 """The built-in commands that need Linux, because they run or examine a node on this machine."""

@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import AgentError, ApiClient, LeftError
+from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.doctor_requests import examine_operator_key, is_bridge, read_findings, waiting_guest_port
 from kairos_app.cli.examples import examples
 from kairos_app.cli.local_agent import has_agent_identity
@@ -56,7 +57,7 @@ def doctor(  # noqa: PLR0913 - the options of the command
     machine_only: bool = False,
     no_loss_risks: bool = False,
 ) -> None:
-    """Check this node and its network, and suggest fixes.
+    """Check the cluster and this machine, and suggest fixes.
 
     Checks this machine (unless --api is given without --config) and fetches the agent's findings. With NODE or --all,
     other machines run the same checks; that needs the operator key.
@@ -73,6 +74,7 @@ def doctor(  # noqa: PLR0913 - the options of the command
             raise click.UsageError("use only one of NODE, --all and --config.")
         _report_others(node, bundle, api, as_json=as_json)
         return
+    ClusterNotice.omit_warning()
     answer = [] if machine_only else _agent(api)
     agent = [_document(answer)] if isinstance(answer, Finding) else answer
     may_be_node = IS_LINUX and (paths or machine_only or not api)

@@ -11,7 +11,7 @@ from typing import Any
 import click
 from click.shell_completion import CompletionItem
 
-from kairos_app.cli.command_table import ALIASES, COMMANDS, HIDDEN, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, HIDDEN, SECTIONS, WITHOUT_SSH
 from kairos_app.cli.output import printable_lines
 from kairos_core.deprecation import keep_old_names
 from kairos_core.errors import KairosError
@@ -149,6 +149,8 @@ class LazyGroup(CommandGroup):
             return
         with formatter.section("Everyday commands"):
             formatter.write_dl([row for row in rows if row[0] in everyday])
+        with formatter.section("To form a cluster without SSH, from one file on each machine"):
+            formatter.write_dl([step for step in WITHOUT_SSH.items() if step[0] in sections])
         formatter.write_paragraph()
         formatter.write_text(f"To list all {len(rows)} commands: kairos help --all")
         formatter.write_text("To see the options and examples of one: kairos help COMMAND")

@@ -9,29 +9,43 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.examples import examples
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugin_commands import find_plugin_command
 from kairos_app.cli.run_node import Listening
-from kairos_app.doctor.file_permissions import public_documents, secrecy
+from kairos_app.cli.token import GET_KUBECONFIG
+from kairos_app.doctor.config_summary import summarize_config
+from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
 from kairos_app.doctor.host_checks import examine_foreign_kubernetes, examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
 from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
+from kairos_app.health.summary import as_warning
 from kairos_app.install.definition import AgentService, RelayService
 from kairos_app.install.executable import foreign_owner, program_in, running_program
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
+from kairos_app.install.obstacles import find_obstacles
 from kairos_core.agent.assembly import network_block
+from kairos_core.cluster.election import JOIN_ONLY
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
 from kairos_core.model import Severity
 from kairos_core.registry.builtin_names import RELAY_COMMAND
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
+from kairos_core.system import is_root
 
 HERE = Path("/")
 
+_EXAMPLES = examples(
+    {
+        "sudo kairos install": "Start the agent with /etc/kairos/kairos.yaml, now and at each boot.",
+        "sudo kairos install --root /mnt/image": "Add the service to a mounted OS image.",
+    }
+)
 
-@click.command()
+
+@click.command(epilog=_EXAMPLES)
 @config_option(f"Cloud-config file or directory; may be repeated.  [default: {PLACES}, read at each start]")
 @state_option
 @click.option("--api", default="", help="Serve the API over TCP too, for example 127.0.0.1:8080.")
@@ -49,8 +63,11 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
 ) -> None:
     """Install the agent as a service that starts at boot.
 
-    Checks the configuration first. The service uses systemd or OpenRC, and runs this installation of Kairos. Running
-    the command again changes nothing; with different options, it updates the service and restarts the agent.
+    Give every machine the file from `kairos init` as /etc/kairos/kairos.yaml, and run this command there. It refuses
+    an invalid configuration, and warns of what the doctor finds on this machine.
+
+    The service uses systemd or OpenRC, and runs this installation of Kairos. Running the command again changes
+    nothing; with different options, it updates the service and restarts the agent.
     """
     now = now and root == HERE
     init = find_init(root, must_run=now)
@@ -61,19 +78,34 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     if options:
         raise click.UsageError(f"unexpected argument {options[0]!r}: OPTIONS are accepted only with --relay.")
     configs = [_absolute(path, root, "--config") for path in paths]
-    _check_configuration(configs, root, api)
+    documents = _check_configuration(configs, root, api)
     service = AgentService(
         program=_program(root),
         configs=tuple(map(str, configs)),
         state=str(_absolute(state, root, "--state")),
         api=api,
     )
-    _install(init, service, root, now=now)
+    # An image will run on another machine, and without root the installation fails anyway.
+    obstacles = find_obstacles(documents, Path(service.state)) if _is_live(root) and is_root() else []
+    for found in obstacles:
+        _warn(as_warning(found))
+    outcome = _install(init, service, root, now=now)
+    if obstacles:
+        _suggest_fixes(init)
+    elif outcome.started:
+        _suggest_next_steps(documents)
 
 
-def _install(init: Init, service: AgentService | RelayService, root: Path, *, now: bool) -> None:
-    is_live = root == HERE and running_init() is not None
-    _report(Installation(init, root, is_live=is_live).install(service, now=now), init, is_running=now and is_live)
+def _is_live(root: Path) -> bool:
+    """Return True if the service is for the running system, and not for an image or a chroot."""
+    return root == HERE and running_init() is not None
+
+
+def _install(init: Init, service: AgentService | RelayService, root: Path, *, now: bool) -> Outcome:
+    is_live = _is_live(root)
+    outcome = Installation(init, root, is_live=is_live).install(service, now=now)
+    _report(outcome, init, is_running=now and is_live)
+    return outcome
 
 
 def _program(root: Path) -> tuple[str, ...]:
@@ -106,18 +138,19 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
     return Path(os.path.abspath(path))
 
 
-def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
-    """Reject a configuration that would make `kairos start` fail at every boot. Raises ConfigError."""
+def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> Sequence[Document]:
+    """Return the agent's files, unless they would make `kairos start` fail at every boot. Raises ConfigError."""
     Listening(Path(), api or None)
     places = [root / path.relative_to("/") for path in configs]
     documents = read_documents(places, [root / path.relative_to("/") for path in DEFAULT_DIRECTORIES])
     if not documents and root != HERE:
         _warn("the image has no configuration yet. The agent will keep restarting until there is one.")
-        return
+        return documents
     if not documents:
         raise ConfigError(
-            f"there is no configuration in {PLACES}, so the agent would have nothing to run. Write one: "
-            f"kairos create-config > {lasting_directory()}/kairos.yaml, or name it with --config."
+            f"there is no configuration in {PLACES}, so the agent would have nothing to run. Copy the cluster's file "
+            f"to {lasting_directory()}/kairos.yaml, or name it with --config. For a new cluster, write that file on "
+            "your laptop with: kairos init"
         )
     installed = load_plugins()
     parsed = parse_with_plugins(documents, installed)
@@ -136,6 +169,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> None:
         _warn(f"{found.message}. To fix it: {found.remedy}")
     for found in examine_foreign_kubernetes(config, plugins) if root == HERE else ():
         _warn(f"{found.message}; {found.remedy}")
+    return documents
 
 
 def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:
@@ -155,6 +189,18 @@ def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:
         click.echo(f"The {init.program} starts at the next boot as a service of {init.name}")
     else:
         click.echo("nothing to change")
+
+
+def _suggest_fixes(init: Init) -> None:
+    click.echo(f"Next: fix the problems above, and run as root: {init.restart_command} && kairos doctor", err=True)
+
+
+def _suggest_next_steps(documents: Sequence[Document]) -> None:
+    """Print the rest of the way to kubectl. Standard output stays as it is for scripts."""
+    needed = summarize_config(documents).nodes_to_start
+    if 1 < needed < JOIN_ONLY:
+        click.echo(f"A new cluster starts when at least {needed} machines run with this file.", err=True)
+    click.echo(f"Next, on your laptop: kairos {GET_KUBECONFIG}", err=True)
 
 
 def _warn(message: str) -> None:

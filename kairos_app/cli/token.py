@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import secrets
+import sys
+import textwrap
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network
@@ -17,7 +19,28 @@ from kairos_app.cli.progress import WholeSeconds
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token, parse_token
 from kairos_core.model import PeerId
 
-__all__ = ["new_cloud_config", "token_for_nodes"]
+__all__ = ["GET_KUBECONFIG", "INSTALL_STEP", "new_cloud_config", "token_for_nodes"]
+
+INSTALL_STEP = "copy the file to /etc/kairos/kairos.yaml on each machine, and run there: sudo kairos install"
+"""The advice that follows a new configuration file, where SSH is not used."""
+
+GET_KUBECONFIG = "get-kubeconfig --merge --timeout 10m"
+"""The arguments of the step after that. It waits while the machines download and start Kubernetes."""
+
+_NEXT_STEPS = f"""\
+Next: {INSTALL_STEP}
+Then copy it to ~/.config/kairos/kairos.yaml on your laptop, and run: kairos {GET_KUBECONFIG}"""
+
+_SMALLEST_FILE = """
+Put the token into a file that only you can read:
+
+  #cloud-config
+  p2p:
+    network_token: TOKEN
+  k3s:
+    install:
+      channel: stable  # downloads k3s if the machine has none
+"""
 
 _interval = click.argument("interval", type=WholeSeconds(1, 2**63 - 1), default=3600)
 _nodes = click.option(
@@ -34,7 +57,7 @@ _nodes = click.option(
 @_nodes
 @json_option
 def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
-    """Generate a network token and print it, with no other output.
+    """Generate a network token and print it. A terminal also gets the next steps, on standard error.
 
     Anyone who has the token can join the network. Its keys rotate every INTERVAL seconds (default 3600); the clocks of
     the nodes may differ by up to that interval.
@@ -43,6 +66,8 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     text = format_token(token)
     quorum = token.kairos.quorum if token.kairos else None
     print_result({"token": text, "interval": interval, "quorum": quorum}, text, as_json=as_json)
+    if sys.stderr.isatty() and not as_json:  # a script may read both streams as the token
+        click.echo(f"{_SMALLEST_FILE}\n{_NEXT_STEPS}", err=True)
 
 
 @click.command("create-config", short_help="Print a new cloud-config (upstream's form of init).")
@@ -63,6 +88,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     a random VPN subnet that this machine does not use. With --nodes, the VPN and pod subnets are large enough.
     """
     from kairos_app.cli.operator_key import ensure_key
+    from kairos_core.cluster.address_pool import pod_network_for
 
     if renew is not None:
         _print_renewed(renew)
@@ -75,6 +101,15 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=VERSION_WITH_SECRETS, approve=True))
     click.echo("\n".join(_config_lines(token, nodes or 1)))
+    _advise_on_file(has_k3s_block=pod_network_for(nodes or 1) is not None)
+
+
+def _advise_on_file(*, has_k3s_block: bool) -> None:
+    """Print the next steps as YAML comments, because they may end up in the file."""
+    setting = "install: {channel: stable}"
+    addition = f"to its block k3s: {setting}" if has_k3s_block else f"the line: k3s: {{{setting}}}"
+    advice = f"This file installs no k3s. To download it on machines that have none, add {addition}\n{_NEXT_STEPS}"
+    click.echo(textwrap.indent(advice, "# "), err=True)
 
 
 def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:

@@ -129,21 +129,28 @@ def examine_host(
         yield from _discoveries(config, plugins)
         return
     previews = possible_previews(config, plugins)
-    yield from examine_machine(machine, config, previews)
+    yield from examine_requirements(machine, config, plugins, previews)
     yield from examine_guests(machine, config, guest_port)
-    yield from examine_kubernetes_ports(machine, config, plugins, previews)
-    yield from examine_traffic(machine, config, previews)
-    yield from examine_host_networks(config, plugins)
     yield from examine_image(Path(name) for name, _ in documents)
-    yield from _os_version(config, plugins)
-    yield examine_peer_ports(config)
-    yield from examine_plugins(config, plugins)
     yield from examine_service(previews)
     yield from examine_foreign_kubernetes(config, plugins)
     if not has_agent:
         yield from examine_health(config, plugins)
     elif previews:
         yield from examine_reserved_ports(machine, config, plugins, previews)
+
+
+def examine_requirements(
+    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+) -> Iterator[Finding]:
+    """Yield findings on what a node needs from the running machine: its kernel, networks, ports and programs."""
+    yield from examine_machine(machine, config, previews)
+    yield from examine_kubernetes_ports(machine, config, plugins, previews)
+    yield from examine_traffic(machine, config, previews)
+    yield from examine_host_networks(config, plugins)
+    yield from _os_version(config, plugins)
+    yield examine_peer_ports(config)
+    yield from examine_plugins(config, plugins)
 
 
 def _os_version(config: Config, plugins: PluginRegistry) -> list[Finding]:

@@ -35,6 +35,11 @@ class Init(ABC):
     def log_command(self) -> str:
         """The command that shows the service's recent log."""
 
+    @property
+    def restart_command(self) -> str:
+        """The command that restarts the service."""
+        return f"systemctl restart {self.service}"
+
     @abstractmethod
     def for_relay(self) -> Init:
         """Return an object for the same init system that controls the relay's service instead of the agent's."""
@@ -105,6 +110,10 @@ class OpenRcInit(Init):
     @property
     def log_command(self) -> str:
         return f"tail -n 50 {self.log}"
+
+    @property
+    def restart_command(self) -> str:
+        return f"rc-service {self.service} restart"
 
     def for_relay(self) -> Init:
         return OpenRcRelay()

@@ -94,6 +94,11 @@ def test_help_lists_only_the_everyday_commands_and_says_how_to_see_all() -> None
     assert "kairos help --all" in run("--help").output
 
 
+def test_help_leads_from_a_token_to_kubectl_without_ssh() -> None:
+    [steps] = [names for heading, names in help_sections("--help").items() if "without SSH" in heading]
+    assert steps == ["init", "generate-token", "install", "get-kubeconfig"]
+
+
 def test_help_does_not_list_the_commands_of_an_omitted_plugin(monkeypatch: pytest.MonkeyPatch) -> None:
     points = [each for group in ("kairos.commands", "kairos.plugins") for each in entry_points(group=group)]
     kept = EntryPoints(each for each in points if not each.value.startswith(("kairos_deploy", "kairos_volumes")))
@@ -102,6 +107,7 @@ def test_help_does_not_list_the_commands_of_an_omitted_plugin(monkeypatch: pytes
         each for each in EVERYDAY if each not in ("deploy", "volume")
     ]
     assert "deploy" not in run("help", "--all").output
+    assert "  init " not in run("--help").output
 
 
 @pytest.mark.parametrize(

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
+import sys
+import textwrap
 from collections import defaultdict
 from ipaddress import ip_network
 
@@ -30,6 +34,26 @@ def test_generate_token_prints_a_token_and_nothing_else() -> None:
     assert token.otp.dht.interval == token.otp.crypto.interval == 3600
     assert token.kairos is not None
     assert token.kairos.quorum is None
+
+
+def test_on_a_terminal_generate_token_leads_on_while_a_script_gets_only_the_token() -> None:
+    screen, terminal = os.openpty()
+    with open(screen, "rb", buffering=0) as reader, open(terminal, "wb") as writer:
+        printed = subprocess.check_output([sys.executable, "-m", "kairos_core.cli", "generate-token"], stderr=writer)
+        advice = reader.read(4096).decode()
+    assert printed.count(b"\n") == 1
+    token = printed.decode().strip()
+    file = textwrap.dedent(advice.replace("\r", "").split("\n\n")[1]).replace("TOKEN", token)
+    assert yaml.safe_load(file) == {"p2p": {"network_token": token}, "k3s": {"install": {"channel": "stable"}}}
+    assert "sudo kairos install" in advice
+
+
+def test_the_advice_of_create_config_is_a_comment_whose_line_adds_a_source_of_k3s() -> None:
+    result = run("create-config", "--no-operator-key")
+    assert yaml.safe_load(result.stderr) is None
+    assert "sudo kairos install" in result.stderr
+    line = result.stderr.splitlines()[0].partition("the line: ")[2]
+    assert yaml.safe_load(result.stdout + line)["k3s"] == {"install": {"channel": "stable"}}
 
 
 def test_each_generated_token_is_different() -> None:

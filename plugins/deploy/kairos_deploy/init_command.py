@@ -19,6 +19,7 @@ from kairos_app.cli.output import print_or_save
 from kairos_app.cli.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import shell_program
+from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
@@ -148,6 +149,7 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
         _print_user_data(config, choices, printing)
     else:
         _suggest_deploy(path)
+        _suggest_install(path)
 
 
 def _print_user_data(config: ConfigFile, choices: Choices, printing: _Printing) -> None:
@@ -181,6 +183,18 @@ def _suggest_deploy(path: Path) -> None:
     if path == default_path() and (name := selected_name()):  # unlike --config, this also selects NAME.key
         option = f" --cluster {shlex.quote(name)}"
     click.echo(f"Next: {shell_program()} deploy{option} USER@HOST...", err=True)
+
+
+def _suggest_install(path: Path) -> None:
+    click.echo(f"Or, without SSH: {INSTALL_STEP}", err=True)
+    command = f"{shell_program()} {GET_KUBECONFIG}"
+    if path != default_path():  # commands find only the files in that directory
+        copy = default_path().with_name("NAME.yaml")
+        click.echo(f"Then copy it to {copy}, and run: {command} --cluster NAME", err=True)
+    elif name := selected_name():
+        click.echo(f"Then, on this computer: {command} --cluster {shlex.quote(name)}", err=True)
+    else:
+        click.echo(f"Then, on this computer: {command}", err=True)
 
 
 def _require_free(path: Path, *, may_ask: bool) -> None:

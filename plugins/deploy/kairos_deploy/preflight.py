@@ -21,7 +21,7 @@ from kairos_deploy.machine import MAX_LINE, Machine, on_each, raise_for
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.processes import DeployError, interruptible
 from kairos_deploy.ssh import PromptNeededError, SudoPasswordError
-from kairos_sdk.findings import read_details
+from kairos_sdk.findings import PREDICTIVE_NOTES, read_details
 
 UNCHANGED = "nothing was changed, because these machines are not ready:"
 NOT_INSTALLED = "Kairos was not installed, because these machines are not ready:"
@@ -40,20 +40,6 @@ OTHER_VPN_PORT = "mkdir -p /etc/kairos; echo 'p2p: {vpn: {port: 7377}}' >/etc/ka
 
 TOLERATED = frozenset(("VPN firewall", "MTU", "secrecy", "forwarding"))
 """The checks whose problems do not keep a cluster from forming. They are only printed."""
-
-PREDICTIVE_NOTES = frozenset(
-    (
-        "firewall-unclear",
-        "iptables-missing",
-        "k3s-flag-removed",
-        "nm-cloud-setup",
-        "no-service-route",
-        "pods-lack-ip-version",
-        "selinux-label-missing",
-        "selinux-policy-missing",
-    )
-)
-"""The codes of the notes which predict that Kubernetes or its pods fail. They are only printed too."""
 
 DOCTOR_TIMEOUT = 300.0
 

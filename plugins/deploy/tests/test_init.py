@@ -54,6 +54,19 @@ def test_the_generated_config_file_is_private_and_pins_the_stable_k3s_version(tm
     assert (tmp_path / "operator.key").exists()
 
 
+@pytest.mark.parametrize(
+    ("options", "end"),
+    [((), "10m"), (("--cluster=shop",), "10m --cluster shop"), (("--config=DIR/own/a.yaml",), "10m --cluster NAME")],
+)
+def test_init_ends_with_both_ways_to_a_cluster(tmp_path: Path, options: tuple[str, ...], end: str) -> None:
+    result = init(*(each.replace("DIR", str(tmp_path)) for each in options))
+    over_ssh, install, connect = result.stderr.splitlines()[-3:]
+    assert over_ssh.endswith("USER@HOST...")
+    assert install.endswith("sudo kairos install")
+    assert connect.endswith(f"get-kubeconfig --merge --timeout {end}")
+    assert result.stdout == ""
+
+
 def test_init_never_overwrites_an_existing_config_file() -> None:
     init("--engine=kubeadm")
     before = written().text

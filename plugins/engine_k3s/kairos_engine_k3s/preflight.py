@@ -8,18 +8,22 @@ reference/config-api/kubelet-config (failCgroupV1).
 from __future__ import annotations
 
 import os
+import platform
 import re
 import shlex
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 
-from kairos_core import Finding, Severity, keep_old_names
+from kairos_core import EngineError, Finding, Severity, keep_old_names
 from kairos_core.model import Command
+from kairos_engine_k3s.airgap import program_in
 from kairos_engine_k3s.arguments import CRITICAL, REMOVED, component_value
 from kairos_engine_k3s.dual_stack import families_of, is_network
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
 from kairos_engine_k3s.registries import REGISTRIES
+from kairos_engine_k3s.release import assets_of
+from kairos_engine_k3s.settings import Install
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.arguments import argument_value
@@ -44,12 +48,27 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
     `installs` is True if Kairos will install k3s itself.
     """
     if program is None and not installs:
-        remedy = "put the k3s binary into /usr/local/bin, or set k3s.install"
+        remedy = "set k3s.install.channel to stable to download it, or put the k3s binary into /usr/local/bin"
         yield Finding("k3s", Severity.WRONG, "k3s is not installed", remedy, code="k3s-missing")
     else:
         yield Finding("k3s", Severity.OK, program or "will be installed at the first start")
     yield from check_kernel(root, _MODULES)
     yield from examine_host(root, program)
+
+
+def examine_source(install: Install) -> Iterator[Finding]:
+    """Yield a note if k3s is to come from `k3s.install.source`, but is not there. The file may still arrive."""
+    if install.source is None:
+        return
+    try:
+        program = program_in(install.source, assets_of(platform.machine()))
+        is_available = program.is_file() if program else install.is_download
+    except (EngineError, OSError):
+        is_available = False
+    if not is_available:
+        message = f"k3s is not installed, and k3s.install.source ({install.source}) has no k3s for this machine"
+        remedy = "put the k3s binary there, or correct the setting"
+        yield Finding("k3s", Severity.NOTE, message, remedy, code="k3s-source-empty")
 
 
 def examine_host(root: Path, program: str | None) -> Iterator[Finding]:
