@@ -52,7 +52,7 @@ async def snapshot(machine: Machine) -> str:
 
 
 def readme_commands() -> list[str]:
-    section = (ROOT / "README.md").read_text().partition("\n## A real cluster")[2].partition("\n## ")[0]
+    section = (ROOT / "README.md").read_text().partition("\n### Over SSH")[2].partition("\n##")[0]
     return [line for block in re.findall(r"```sh\n(.*?)```", section, re.DOTALL) for line in block.splitlines()]
 
 
