@@ -119,8 +119,9 @@ def left_error(mark: Path) -> LeftError:
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
-                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos "
-                "(kairos uninstall --purge), install it again, and have the administrator approve it (kairos admit).",
+                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos with "
+                "its Kubernetes data (kairos uninstall --purge), install it again, and have the "
+                "administrator approve it (kairos admit).",
                 "kairos uninstall --purge",
             )
     return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
@@ -131,8 +132,9 @@ def _no_cluster_error(failures: list[str]) -> AgentError:
         return AgentError(str(missing_file_error(missing)), "kairos cluster list")
     return AgentError(
         "this computer has no cluster yet. To create one, run: kairos deploy USER@HOST. "
-        f"For one that exists, copy its file to {new_cluster_file()}, "
-        "or get that from its outside copy: kairos init --from DESTINATION --same-network. "
+        f"For one that exists, copy /etc/kairos/kairos.yaml from one of its machines to {new_cluster_file()}, and "
+        "run: kairos operator recover. Its outside copy has the file too: kairos init --from DESTINATION "
+        "--same-network. "
         f"Also, no agent answers at {' or '.join(failures)}. To name another endpoint, use --api.",
         "kairos deploy USER@HOST",
     )

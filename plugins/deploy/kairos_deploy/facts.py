@@ -124,11 +124,12 @@ def find_problems(  # noqa: PLR0913 - a released signature
     is_pi: bool = False,
     is_changing: bool = True,
     adopts: bool = False,
+    how_to_copy: str = "",
 ) -> Iterator[str]:
     """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network.
 
     The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`. Without `is_changing`, the machine gets no files.
-    With `adopts`, it may have a Kubernetes already.
+    With `adopts`, it may have a Kubernetes already. `how_to_copy` says how this computer gets its file CONFIG.
     """
     if facts.get("system") != "Linux" or not facts.arch:
         yield f"it runs {facts.get('system')} on {facts.get('machine')}. Install a 64-bit Linux (amd64 or arm64)."
@@ -142,7 +143,7 @@ def find_problems(  # noqa: PLR0913 - a released signature
     if missing := [tool for tool in _TOOLS if not facts.get(f"program.{tool}")]:
         yield f"it lacks {', '.join(missing)}. Install the missing programs."
         return
-    if conflict := _other_network(facts, config):
+    if conflict := _other_network(facts, config, how_to_copy):
         yield conflict
     elif facts.has("left"):
         yield f"it has left its network. To let it join again, run there as root: {facts.kairos} join"
@@ -203,11 +204,12 @@ def _cgroup_problems(facts: Facts, *, is_pi: bool) -> Iterator[str]:
         )
 
 
-def _other_network(facts: Facts, config: ConfigFile | None) -> str:
-    """Return a problem if the machine has the token or the state of another Kairos network."""
-    advice = (
-        "To use that network, name its file with --config. To erase it from the machine, run there as root: "
-        f"{facts.kairos} uninstall --purge"
+def _other_network(facts: Facts, config: ConfigFile | None, how_to_copy: str) -> str:
+    """Return a problem if the machine has the token or the state of a Kairos network that is not that of `config`."""
+    use = "To use that network, name its file with --config. Each of its machines has a copy."
+    erase = (
+        "To reuse the machine instead, and permanently lose its Kubernetes data and the backups that it holds, run "
+        f"there as root: {facts.kairos} uninstall --purge"
     )
     ours = [(str(config.path), config.text)] if config else []
     for path, text in facts.files.items():
@@ -217,9 +219,12 @@ def _other_network(facts: Facts, config: ConfigFile | None) -> str:
             theirs = summarize_config([*ours, (path, text)])
         except KairosError as error:
             return f"its configuration is invalid: {error}"
-        if config is None or (theirs.network, theirs.network_id) != (config.summary.network, config.summary.network_id):
-            return f"{path} has the token of another network. {advice}; rm {path}"
+        if config is None:  # usually the owner's own cluster, from a new laptop
+            advice = how_to_copy if how_to_copy and path == CONFIG else use
+            return f"it is in a cluster already, whose file it has in {path}. {advice} {erase}; rm {path}"
+        if (theirs.network, theirs.network_id) != (config.summary.network, config.summary.network_id):
+            return f"{path} has the token of another network. {use} {erase}; rm {path}"
     own = f"{config.summary.network[:8]}-{config.summary.network_id}.json" if config else None
     if facts.all("election") and own not in facts.all("election"):
-        return f"/var/lib/kairos has the state of another network. {advice}"
+        return f"/var/lib/kairos has the state of another network. {use} {erase}"
     return ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
@@ -15,8 +16,8 @@ import click
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import ask
 from kairos_core import Address, Finding, KairosError, Severity
-from kairos_deploy.config_file import ConfigFile
-from kairos_deploy.facts import Facts, find_problems
+from kairos_deploy.config_file import ConfigFile, default_path
+from kairos_deploy.facts import CONFIG, Facts, find_problems
 from kairos_deploy.machine import MAX_LINE, Machine, on_each, raise_for
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.processes import DeployError, interruptible
@@ -64,8 +65,17 @@ async def check_machines(  # noqa: PLR0913 - a released signature
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
         is_pi = machine in obstacles or machine in cgroups.pending
         is_changing = update or not is_installed(machine)
+        how_to_copy = "" if config else _how_to_copy(machine)
         problems = list(
-            find_problems(machine.facts, engine, config, is_pi=is_pi, is_changing=is_changing, adopts=adopts)
+            find_problems(
+                machine.facts,
+                engine,
+                config,
+                is_pi=is_pi,
+                is_changing=is_changing,
+                adopts=adopts,
+                how_to_copy=how_to_copy,
+            )
         )
         if machine in obstacles:
             problems.append(str(obstacles[machine]))
@@ -75,6 +85,17 @@ async def check_machines(  # noqa: PLR0913 - a released signature
             errors[machine] = DeployError(" Also, ".join(problems))
     raise_for({machine: errors[machine] for machine in machines if machine in errors}, UNCHANGED)
     raise_for(cgroups.ask(), UNCHANGED)
+
+
+def _how_to_copy(machine: Machine) -> str:
+    """Say how a new computer gets the cluster's file from a machine, or return "" if it has a file of that name."""
+    target = default_path()
+    if os.path.lexists(target):
+        return ""
+    step = f"copy that file to {target}"
+    if command := machine.ssh.copy_command(CONFIG, target):
+        step = f"copy that file with `{command}`"
+    return f"To manage it from this computer, {step}, and then enter your recovery phrase in `kairos operator recover`."
 
 
 def is_installed(machine: Machine) -> bool:

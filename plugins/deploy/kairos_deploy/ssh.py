@@ -9,6 +9,7 @@ import asyncio
 import re
 import shlex
 import socket
+import sys
 from asyncio.subprocess import Process
 from collections.abc import Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
@@ -134,6 +135,16 @@ class Connection:
         await self._stack.aclose()
         if self._socket:  # a killed ssh leaves it behind, and the next login could not be shared
             self._socket.unlink(missing_ok=True)
+
+    def copy_command(self, path: str, target: Path) -> str:
+        """Return the shell command that copies a secret file from the machine, or "" if sudo would ask for a password.
+
+        It does not overwrite a file.
+        """
+        if sys.platform == "win32" or self._password:
+            return ""
+        read = shlex.join(["ssh", *self._target, *(["sudo"] if self._uid else []), "cat", path])
+        return f"(umask 077; set -C; mkdir -p {shlex.quote(str(target.parent))}; {read} >{shlex.quote(str(target))})"
 
     async def check_sudo(self, password: str | None = None) -> None:
         """Check that commands can run as root, and keep the password for them. Raises DeployError."""

@@ -149,3 +149,18 @@ def test_a_machine_that_would_lose_its_files_gets_none(more: list, message: str)
         [problem] = find_problems(facts, "k3s", CONFIG)
         assert message in problem
     assert not list(find_problems(installed, "k3s", CONFIG, is_changing=False))
+
+
+def test_a_new_laptop_is_told_how_to_get_the_file_before_what_a_purge_costs(tmp_path: Path) -> None:
+    copy = Connection("pi@node", None).copy_command("/etc/kairos/kairos.yaml", tmp_path / "a b/kairos.yaml")
+    (tmp_path / "ssh").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "ssh").chmod(0o755)
+    script = ["sh", "-c", f"PATH={tmp_path}:$PATH; {copy}"]
+    assert [subprocess.run(script, capture_output=True, check=False).returncode == 0 for _ in "12"] == [True, False]
+    assert (tmp_path / "a b/kairos.yaml").read_text().endswith("cat /etc/kairos/kairos.yaml\n")
+    assert (tmp_path / "a b/kairos.yaml").stat().st_mode & 0o777 == 0o600
+
+    facts = Facts([*FIT, ("file", "/etc/kairos/kairos.yaml"), *file(CONFIG.text)[1:]])
+    [problem] = find_problems(facts, "k3s", None, how_to_copy="Copy it.")
+    assert problem.startswith("it is in a cluster already")
+    assert problem.index("Copy it.") < problem.index("permanently lose") < problem.index("uninstall --purge")
