@@ -47,7 +47,7 @@ node.hints = {"add": "To add a machine, run: kairos deploy USER@HOST"}
 @click.argument("name", shell_complete=complete_nodes)
 @yes_option()
 @click.option("--dry-run", is_flag=True, help="Show the plan, and change nothing.")
-@click.option("--force", is_flag=True, help="Do not first copy its backups, and do not stop for a volume's move.")
+@click.option("--force", is_flag=True, help="Take and copy no backups first, and do not stop for a volume's move.")
 @ignore_budgets_option()
 @timeout_option("5m", "How long to wait. The removal continues afterwards.", parameter="wait")
 @no_wait_option("Return when the removal is requested, and restore no volume.")
@@ -80,7 +80,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
         if signer and not dry_run:
             signer.require_contact()
-        loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait)
+        loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait, name=name)
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal), *drain.plan()))))
             plan_loss(loss)
@@ -117,9 +117,9 @@ def _recover(api: str | None, *, yes: bool, as_json: bool) -> None:
 
 
 def _plan(removal: Removal) -> Iterator[str]:
-    role = "a master" if removal["is_master"] else "not a master"
-    state = "online" if removal["alive"] else "offline"
-    yield f"{_label(removal)} is {role}, and is {state}. The removal will:"
+    machine = f"the master {_label(removal)}" if removal["is_master"] else _label(removal)
+    state = "" if removal["alive"] else ", which is offline,"
+    yield f"The removal of {machine}{state} will:"
     if removal["node"]:
         yield f"  - drain and delete its Kubernetes Node {removal['node']}"
     if removal["is_etcd_member"] and removal["node"]:

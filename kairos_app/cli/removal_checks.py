@@ -63,11 +63,11 @@ def volume_lines(
         if node_name and (volumes := asyncio.run(local_volumes(fetch_kubeconfig(client), node_name))):
             yield f"  - {effect}: {', '.join(volumes)}"
             if "volume" in plugin_command_names():
+                if is_online:
+                    yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
                 yield "    Those with a backup can be restored afterwards, without later writes."
                 if offers_restore:
                     yield "    --yes does so unasked, except with --no-wait."
-                if is_online:
-                    yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
     except KairosError:
         yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -21,6 +22,13 @@ class Loss:
     """The seconds that `save` may take."""
     successor: str = ""
     """In `kairos node replace`, the peer ID of the machine that gets its name, its settings and its VPN address."""
+    name: str = ""
+    """The word by which the operator has named the machine, if any."""
+
+    @property
+    def forced_removal(self) -> str:
+        """The command that removes the machine without `LossHandler.save`, for the end of that method's errors."""
+        return f"kairos node remove {shlex.quote(self.name or self.peer[-8:])} --force"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -54,6 +62,8 @@ class Recovery:
     """The peer IDs of the offline masters that a restore has given up. The cluster may still list them as members."""
     offline: Collection[str] = ()
     """The peer IDs of the other offline masters. The cluster shows them as removed, but they may return with data."""
+    has_restored_objects: bool = False
+    """True after `kairos restore`. An object may be back whose data was deleted with it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -61,4 +61,6 @@ def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeyp
     monkeypatch.setattr(before_loss, "ApiClient", lambda api: SimpleNamespace(get=get))
     result = CliRunner().invoke(loss_handler.save_images, ["peer", "--wait=100"])
     assert result.exit_code == code
-    assert ("could not be checked: it is busy. To remove it without" in str(result.exception)) == bool(code)
+    assert ("could not be checked: it is busy. Run this again. To remove it anyway" in str(result.exception)) == bool(
+        code
+    )

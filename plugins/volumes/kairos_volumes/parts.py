@@ -56,6 +56,7 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
     "swap": lambda parts: parts.target.on_swap,
     "abort": lambda parts: parts.target.on_abort,
     "progress": lambda parts: parts.owner.on_progress,
+    "directory": lambda parts: parts.owner.on_directory,
     "last_backup": lambda parts: parts.owner.on_last_backup,
     "create_directory": lambda parts: parts.directories.on_create_directory,
     "delete_directory": lambda parts: parts.directories.on_delete_directory,

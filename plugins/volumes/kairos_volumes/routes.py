@@ -29,7 +29,7 @@ FETCH_TIME = 20.0
 """Seconds that a request fetches a file. It is below the API client's timeout for that request."""
 
 PROGRESS_TIME = 5.0
-"""Seconds that a request waits for the node of a running backup."""
+"""Seconds that a request waits for the node of a volume."""
 
 
 async def _volumes(call: Call) -> Response:
@@ -52,11 +52,19 @@ async def _volumes(call: Call) -> Response:
 
 
 async def _progress(call: Call) -> Response:
+    return await _ask_node(call, "progress")
+
+
+async def _directory(call: Call) -> Response:
+    return await _ask_node(call, "directory")
+
+
+async def _ask_node(call: Call, subject: str) -> Response:
     try:
         peer = PeerId.parse(call.query.get("peer", ""))
     except ValueError:
         raise Refusal(400, "bad_query", "peer must be a peer ID") from None
-    request = {"request": "progress", "uid": call.query.get("uid", "")}
+    request = {"request": subject, "uid": call.query.get("uid", "")}
     try:
         async with asyncio.timeout(PROGRESS_TIME):
             return json_response(await parts_of(call.control.job(NAME)).ask(peer, request))
@@ -165,6 +173,7 @@ _BACKUPS = list[Document] | Document
 ROUTES = (
     Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
     Route("GET", "/api/v1/volume-progress", _progress, "How much of a running backup has arrived", Document),
+    Route("GET", "/api/v1/volume-directory", _directory, "Whether a volume's directory has files", Document),
     Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
     Route("POST", "/api/v1/volume-handover", _hand_over, "Copy a machine's backups to others", Document, Document),
     Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),

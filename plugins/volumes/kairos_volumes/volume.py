@@ -83,13 +83,17 @@ class Report(NamedTuple):
     follower: str = ""
     """The name of the machine that is still fetching the second copy. Version 0.5.0 lacks this field and the next."""
     is_line_slow: bool = False
+    lacks_directory: bool = False
+    """True if `error` is that the volume's directory, or its disk, is not there. Version 0.7.0 lacks this field."""
 
     def to_json(self, limit: int) -> list[object]:
         """Return the report for the ledger, with at most `limit` characters in each sentence."""
         texts: dict[str, Any] = {name: getattr(self, name)[:limit] for name in _SENTENCES}
         values = list(self._replace(**texts))
-        if self.follower or self.is_line_slow:
+        if self.lacks_directory:
             return values
+        if self.follower or self.is_line_slow:
+            return values[:11]
         return values[:9] if self.missing or self.break_reason else values[:6]
 
     @staticmethod
@@ -98,7 +102,8 @@ class Report(NamedTuple):
         match value:
             case [int(time), int(deadline), *texts] if len(texts) >= 4 and 0 <= time < 1 << 35:
                 cleaned: list[Any] = [clean(text, 400) for text in texts[:8]]
-                report = Report(time, deadline, *cleaned)._replace(is_line_slow=texts[8:9] == [True])
+                report = Report(time, deadline, *cleaned)
+                report = report._replace(is_line_slow=texts[8:9] == [True], lacks_directory=texts[9:10] == [True])
                 if report.live.startswith(MISSING_FILES) and not report.missing:  # from version 0.3.0
                     report = report._replace(missing=report.live.removeprefix(MISSING_FILES))
                 # The ID goes into a command that the operator may copy.

@@ -50,7 +50,8 @@ def test_a_shared_volume_is_named_but_not_restored(monkeypatch, fields):
     )
     result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
     assert result.exit_code == 0
-    assert "which nodes share. If its data is lost: kairos volume restore shop/db" in result.output
+    assert "which nodes share. Check its files first." in result.output
+    assert "If its data is lost: kairos volume restore shop/db" in result.output
 
 
 def offers_after_a_restore(monkeypatch, *states):

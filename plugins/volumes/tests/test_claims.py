@@ -126,7 +126,7 @@ def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
         (facts(None, has_key=False), False, "no operator key"),
         (facts(None, is_enabled=False), False, "kairos volume enable"),
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "kairos volume restore default/db"),
-        (facts(volume=replace(VOLUME, is_stranded=True)), True, "or that has been offline for a day"),
+        (facts(volume=replace(VOLUME, is_stranded=True)), True, "has been offline for a day"),
         (facts(None, volume=replace(VOLUME, machines="")), True, "no machine of Kairos is the Node node-1"),
         (facts(volume=replace(VOLUME, is_switching=True), ordered={VOLUME.uid}), False, "its pods are stopped"),
         (facts(volume=replace(VOLUME, is_switching=True)), True, "that no master continues"),
@@ -145,6 +145,31 @@ def test_each_problem_has_its_reason(it, is_wrong, words):
     problem = problem_of(it)
     assert problem.is_wrong is is_wrong
     assert words in f"{problem.reason} {problem.remedy}"
+
+
+@pytest.mark.parametrize(
+    ("it", "first"),
+    [
+        (facts(volume=replace(VOLUME, is_stranded=True)), "If node-1 is only off, switch it on"),
+        (facts(unix_now=3000, is_online=False), "Switch node-1 on"),
+        (facts(GOOD._replace(holders=ONE.peer.short), is_online=False), "Switch node-1 on"),
+        (facts(GOOD._replace(missing="a file")), "fix the cause"),
+        (facts(GOOD._replace(error="/db is missing", lacks_directory=True)), "If its disk is not mounted"),
+        (facts(Report(error="/db is missing", lacks_directory=True)), "If its disk is not mounted"),
+    ],
+    ids=["stranded", "offline", "offline with the only copy", "incomplete", "directory gone", "claim brought back"],
+)
+def test_advice_begins_with_the_step_that_loses_nothing_and_names_the_cost_of_a_restore(it, first):
+    problem = problem_of(it)
+    assert problem.remedy.startswith(first)
+    assert "A restore loses the writes since its backup" in problem.remedy
+    assert problem.commands[-1] == "kairos volume restore default/db"
+    assert "no backup yet" not in problem.reason
+
+
+def test_a_report_tells_the_master_of_a_missing_directory():
+    report = Report(error="/db is missing", lacks_directory=True)
+    assert Report.from_json(report.to_json(400)) == report
 
 
 def test_a_recent_backup_and_a_new_volume_are_no_problem():

@@ -33,7 +33,7 @@ def backup(name="db", author=OWNER, holder=HOLDER, **fields):
 @pytest.fixture
 def cluster(monkeypatch, tmp_path):
     """A cluster whose holders have `latest`, and list `older` only if they are asked for one claim."""
-    it = SimpleNamespace(volumes=[], latest=[], older=[], damaged=[], copied=[])
+    it = SimpleNamespace(volumes=[], latest=[], older=[], damaged=[], copied=[], names={})
 
     def listing(claim, is_fresh):
         if it.volumes is None:
@@ -54,7 +54,7 @@ def cluster(monkeypatch, tmp_path):
         assert isinstance(result.exception, ControlError | None), repr(result.exception)
         return result.output, str(result.exception or "")
 
-    client = SimpleNamespace(listing=listing, backups=backups, masters=[peer(MASTER)], outside={})
+    client = SimpleNamespace(listing=listing, backups=backups, masters=[peer(MASTER)], outside={}, names=it.names)
     for module in (commands, export):
         monkeypatch.setattr(module, "VolumeClient", lambda _: client)
     monkeypatch.setattr(export, "_export", copy)
@@ -137,6 +137,16 @@ def test_an_invented_backup_is_listed_by_peer_id_and_is_not_exported(cluster):
     output, error = cluster.export()
     assert (error, cluster.copied) == ("", [backup()])
     assert "skipped" in output
+
+
+def test_a_backup_of_an_earlier_claim_is_listed_with_the_name_of_its_machine(cluster):
+    cluster.names[peer(STRANGER)] = "attic"
+    cluster.volumes, cluster.latest = [volume()], [backup(author=STRANGER, uid="earlier")]
+    output = cluster.run("list", "db")[0]
+    assert " attic " in output
+    assert output.endswith("consistent, of a deleted claim\n")
+    cluster.latest = [backup(author=STRANGER, holder=STRANGER, uid="earlier")]
+    assert cluster.run("list", "db")[0].splitlines()[1].endswith("unverified")
 
 
 def test_a_deleted_claim_is_exported_if_a_holder_or_a_master_vouches_for_it(cluster):

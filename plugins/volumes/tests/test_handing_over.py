@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
-from kairos_volumes.cli import handing_over, loss_handler
+from kairos_volumes.cli import handing_over, last_backups, loss_handler
 from kairos_volumes.orders import PlannedMove
 
 from kairos_app.api.client import NoAnswerError
@@ -19,6 +19,15 @@ DONE = {"state": "done", "claims": []}
 def done(**counts):
     outcome = {"claim": "shop/db", "lost": 0, "short": 0, "copying": 0, "reason": "node-3: it is full"}
     return {"state": "done", "claims": [outcome | counts]}
+
+
+@pytest.fixture(autouse=True)
+def volumes(monkeypatch):
+    """The master's list of volumes."""
+    listed = []
+    client = SimpleNamespace(listing=lambda is_fresh: {"volumes": listed, "is_enabled": True}, orders=lambda _: None)
+    monkeypatch.setattr(last_backups, "VolumeClient", lambda api: client)
+    return listed
 
 
 @pytest.fixture
@@ -66,6 +75,20 @@ def test_a_machine_that_is_given_up_is_not_asked(monkeypatch):
     monkeypatch.setattr(handing_over, "ApiClient", lambda api: SimpleNamespace(post=post))
     result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=0", "--dry-run"])
     assert "LOST, because only it holds them: shop/db" in result.output
+
+
+def test_a_last_backup_that_fails_does_not_stop_the_removal(run, volumes, monkeypatch):
+    def take_backups(client, chosen, wait):
+        raise ControlError(f"cannot back up {', '.join(each['claim'] for each in chosen)}")
+
+    usual = {"machines": "peer", "mode": "", "unsupported": "", "is_online": True, "report": {"time": 1}}
+    usual |= {"is_stranded": False, "is_switching": False}
+    volumes += [usual | {"claim": "db"}, usual | {"claim": "cache", "mode": "no"}]
+    volumes += [usual | {"claim": "moved", "machines": "other,peer"}]
+    monkeypatch.setattr(last_backups, "take_backups", take_backups)
+    output, error = run([DONE])
+    assert output.startswith("Warning: the removal goes on without a new backup.")
+    assert (output.endswith("cannot back up db\n"), error) == (True, "")
 
 
 def test_the_removal_waits_for_the_copies(run):
@@ -118,4 +141,6 @@ def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeyp
     monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
     result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100"])
     assert result.exit_code == code
-    assert ("could not be checked: it is busy. To remove it without" in str(result.exception)) == bool(code)
+    assert (
+        "could not be checked: it is busy. Run this again. To remove it anyway, and lose" in str(result.exception)
+    ) == bool(code)

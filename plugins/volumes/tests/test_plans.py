@@ -112,6 +112,51 @@ def test_a_rollback_sets_aside_only_the_files_of_the_named_claim():
         directing._decide(plan, orders.WOULD_REPLACE, "/wal has changed", yes=True)
 
 
+@pytest.mark.parametrize(
+    ("names", "target", "yes", "action"),
+    [
+        (["both"], 1, False, orders.REPLACE),
+        ([], 1, False, orders.CHECK),
+        (["both"], 2, False, orders.CHECK),
+        (["both"], 1, True, orders.CHECK),
+    ],
+    ids=["named", "the newest", "on another machine", "in a script"],
+)
+def test_a_person_who_names_a_backup_is_not_asked_again_about_the_files_in_use(monkeypatch, names, target, yes, action):
+    monkeypatch.setattr(restoring, "can_ask", lambda yes: not yes)
+    backups = backups_of(db=[(10, "both")], wal=[(10, "both")])
+    source = SimpleNamespace(of=lambda _: backups, absent_holders=lambda *_: [])
+    application = Application(volume=DB, others=[WAL], nodes=[node(target)])
+    plan = restoring.choose_plan(application, source, names, None, yes=yes)
+    assert [each.action for each in plan.items] == [action, action]
+
+
+@pytest.mark.parametrize(
+    ("others", "holder", "line"),
+    [
+        ([], "peer", "- It is from the deleted claim of this name, on node-3."),
+        ([node(4, name="node-3")], "peer", f"on node-3 ({node(3)['peer'][-8:]})."),
+        ([], node(3)["peer"], "- Its author, node-3, has never had this volume. Any member can invent a backup."),
+    ],
+    ids=["held by another machine", "by a namesake", "held only by its author"],
+)
+def test_a_plan_names_the_machine_of_a_backup_from_an_earlier_claim(others, holder, line):
+    earlier = backup(3, 10, uid="earlier")._replace(holders={holder: "holder"})
+    machines = [each | {"kind": "node"} for each in (node(1), node(3), *others)]
+    application = Application(volume=claim("db"), nodes=[node(1)], machines=machines)
+    plan = plan_restore(application, {"default/db": [earlier]}, [earlier.record.id])
+    assert line in "\n".join(describe_restore(plan))
+
+
+def test_the_plan_and_the_result_call_a_renamed_machine_by_one_name(capsys):
+    application = Application(volume=claim("db"), nodes=[node(1, name="attic")])
+    plan = plan_restore(application, backups_of(db=[1]))
+    directing._report(plan, plan.items[0], "/db.replaced")
+    said = "".join(describe_restore(plan)) + capsys.readouterr().out
+    assert said.count("on attic") == 3
+    assert "on node-1" not in said
+
+
 def test_only_pods_that_were_announced_as_pending_may_stay_so(monkeypatch, capsys):
     monkeypatch.setattr(directing.time, "sleep", lambda seconds: None)
     pods = {"is_stuck": True, "is_scheduled": False}
@@ -135,6 +180,15 @@ def wait(monkeypatch, *states):
 def test_the_command_outlasts_an_obstacle_that_passes(monkeypatch, capsys):
     wait(monkeypatch, {"is_stuck": True}, *[{"reason": "pulling"}] * 200, {"is_ready": True})
     assert capsys.readouterr().out == "The pods of Deployment default/db are ready.\n"
+
+
+@pytest.mark.parametrize(("usual", "line"), [(600, "Waiting for the pods of"), (0, "default/db: Unschedulable")])
+def test_the_reason_of_kubernetes_is_shown_only_if_it_lasts(monkeypatch, capsys, usual, line):
+    monkeypatch.setattr("kairos_app.cli.progress.QUIET_TIME", 0)
+    monkeypatch.setattr(directing, "USUAL_START", usual)
+    wait(monkeypatch, {"is_stuck": True, "reason": "Unschedulable"}, {"is_ready": True})
+    [said] = capsys.readouterr().err.splitlines()
+    assert line in said
 
 
 def test_the_command_fails_with_the_reason_of_kubernetes(monkeypatch):

@@ -34,6 +34,10 @@ def describe_backups(client: ApiClient, loss: Loss) -> Iterator[str]:
         yield "To keep one, first run: kairos backup download ID"
 
 
+def _again_or_without(loss: Loss) -> str:
+    return f"Run this again. To remove it anyway, and lose those backups: {loss.forced_removal}"
+
+
 def wait_for_master(client: ApiClient, loss: Loss) -> None:
     """Wait while a master fetches earlier backups that only this machine holds. Raises ControlError."""
     peer = PeerId.parse(loss.peer)
@@ -48,7 +52,7 @@ def wait_for_master(client: ApiClient, loss: Loss) -> None:
                 return  # the agent lacks the plugin or its job, and the plan has said so
             raise ControlError(
                 "nothing was removed, because the backups of the cluster that it holds could not be checked: "
-                f"{str(error).rstrip('.')}. To remove it without them: kairos node remove {loss.peer[-8:]} --force"
+                f"{str(error).rstrip('.')}. {_again_or_without(loss)}"
             ) from None
         if not (lost := [each for each in backups if each.copies == (peer,)]):
             return
@@ -58,7 +62,7 @@ def wait_for_master(client: ApiClient, loss: Loss) -> None:
         if progress.is_over:
             raise ControlError(
                 "nothing was removed, because a master is still copying the backups of the cluster that only it holds. "
-                f"Run this again. To remove it without them: kairos node remove {loss.peer[-8:]} --force"
+                f"{_again_or_without(loss)}"
             )
         has_waited = True
         progress.report(f"copying earlier backups of the cluster to a master: {len(lost)} left")

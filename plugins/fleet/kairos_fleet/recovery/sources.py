@@ -53,7 +53,8 @@ def restore_backup(request: Request) -> None:
         Rebuilder(request, Path(backup)).run()
         return
     absent = restore_cluster(request.client, request.choice, request.options)
-    recover(Recovery(api=request.api, yes=request.options.yes, lost=absent.lost, offline=absent.offline))
+    recovery = Recovery(api=request.api, yes=request.options.yes, has_restored_objects=True)
+    recover(replace(recovery, lost=absent.lost, offline=absent.offline))
 
 
 def restore_outside_copy(request: Request, place: Destination, wanted: str | None) -> None:
@@ -113,7 +114,7 @@ def _keep_objects(request: Request, copies: Copies, found: Found, time: int | No
     """Restore only volumes. A repeated command must not undo what has happened since the first one."""
     say(f"The cluster in {copies.place} is running already, so its objects stay as they are.")
     if not found.entry.is_external:
-        say(f"To take them back to the newest backup, add: --backup {found.entry.id}")
+        say(f"To take them back to the newest backup, and lose all later changes, add: --backup {found.entry.id}")
     if not request.is_drill:
         say("If kubectl does not reach it: kairos get-kubeconfig --merge --replace")
     say(VOLUMES_FOLLOW.format(copies.place))
@@ -138,7 +139,9 @@ def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_repl
 def _recover(request: Request, copies: Copies, found: Found, time: int | None, absent: AbsentMasters) -> None:
     copy = found.index.cluster_uid
     yes = request.options.yes
-    recovery = Recovery(api=request.api, yes=yes, destination=copies.place, copy=copy, time=time)
+    recovery = Recovery(
+        api=request.api, yes=yes, destination=copies.place, copy=copy, time=time, has_restored_objects=True
+    )
     recover(replace(recovery, lost=absent.lost, offline=absent.offline))
 
 

@@ -49,22 +49,23 @@ def wait_for_copies(loss: Loss) -> None:
     try:
         references = {row["reference"] for row in _held_only_by(client, peer) if row["copying"]}
     except NoAnswerError as error:
-        raise _refusal(peer, f"the images that it holds could not be checked: {str(error).rstrip('.')}") from None
+        reason = f"the images that it holds could not be checked: {str(error).rstrip('.')}. Run this again"
+        raise _refusal(loss, reason) from None
     except ControlError:  # the agent lacks the plugin or its job, and the plan has said so
         return
     progress = Progress(loss.timeout)
     while references and (rows := [row for row in _held_only_by(client, peer) if row["reference"] in references]):
         if failed := [row for row in rows if not row["copying"]]:
             cause = next(iter(failed[0]["problems"]), "No other machine is online")
-            raise _refusal(peer, f"only it holds {_names(failed)}. {cause}")
+            raise _refusal(loss, f"only it holds {_names(failed)}. {cause}. Fix that, and run this again")
         if progress.is_over:
-            raise _refusal(peer, "other machines are still copying its images. Run this again, with a longer --timeout")
+            raise _refusal(loss, "other machines are still copying its images. Run this again, with a longer --timeout")
         progress.report(f"copying {_names(rows)} to other machines")
         progress.pause()
 
 
-def _refusal(peer: str, reason: str) -> ControlError:
-    anyway = f"To remove it without its images: kairos node remove {peer[-8:]} --force"
+def _refusal(loss: Loss, reason: str) -> ControlError:
+    anyway = f"To remove it anyway, and push those images again: {loss.forced_removal}"
     return ControlError(printable(f"nothing was removed, because {reason}. {anyway}"))
 
 

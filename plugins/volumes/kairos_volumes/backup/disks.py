@@ -20,8 +20,12 @@ _STATX_SIZE = 256
 _BTIME_OFFSET = 80
 
 
+class MissingDirectoryError(OperationError):
+    """A volume's directory is gone, or its disk is not mounted."""
+
+
 def require_disk(volume: Volume, last_mount: str, *, is_ordered: bool) -> str:
-    """Return the mount point of a volume's disk. Raises OperationError if the disk of its last backup is missing.
+    """Return the mount point of a volume's disk. Raises MissingDirectoryError, also for the last backup's disk.
 
     A pod may already have put a new database into the bare mount point. So another disk is accepted only on order, and
     never while the directory is empty.
@@ -29,15 +33,9 @@ def require_disk(volume: Volume, last_mount: str, *, is_ordered: bool) -> str:
     directory = Path(volume.path).resolve()
     is_missing = last_mount and all(str(each.point) != last_mount for each in mounts_of("self"))
     if is_missing and not (is_ordered and any(directory.glob("*"))):
-        raise OperationError(
-            f"its disk is no longer mounted at {last_mount}. Mount it, or if it is lost, run: kairos volume restore "
-            f"{volume.claim}"
-        )
+        raise MissingDirectoryError(f"its disk is no longer mounted at {last_mount}")
     if not directory.is_dir():
-        raise OperationError(
-            f"{volume.path} is missing, or is not a directory. If its data is lost, run: kairos volume restore "
-            f"{volume.claim}"
-        )
+        raise MissingDirectoryError(f"{volume.path} is missing, or is not a directory")
     return str(mount_of(directory).point)
 
 

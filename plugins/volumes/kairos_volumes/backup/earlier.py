@@ -38,6 +38,9 @@ def note_restore(host: JobHost, volume: Volume, history: History) -> bool:
             history.before_break = restored.before_break
     history.restore = volume.restore
     history.mount = ""
+    if history.lacks_directory:  # the restore has put one there
+        history.lacks_directory = False
+        history.error = ""
     history.is_restored = True
     return True
 

@@ -71,6 +71,8 @@ class History:
     """True while nothing says what the volume should contain."""
     error: str = ""
     failures: int = 0
+    lacks_directory: bool = False
+    """True if the last attempt has failed because the volume's directory, or its disk, was not there."""
     needed: int = 0
     """The size of the attempt that no holder had room for."""
     has_found_no_holder: bool = False

@@ -11,6 +11,7 @@ import time
 from collections import defaultdict
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from kairos_core import KairosError, PeerId
@@ -20,6 +21,7 @@ from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_volumes import orders
 from kairos_volumes.backup.copies import other_machines
+from kairos_volumes.backup.disks import directory_id
 from kairos_volumes.backup.earlier import complete_backups, follow_holders, note_restore
 from kairos_volumes.backup.freeze import thaw_leftovers
 from kairos_volumes.backup.history import History
@@ -32,6 +34,7 @@ from kairos_volumes.cluster.listing import ask_master
 from kairos_volumes.orders import BackupOrder
 from kairos_volumes.record import is_token, latest_date
 from kairos_volumes.reports import has_old_master, publish_reports
+from kairos_volumes.restore.comparison import has_files
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.steps import Steps, require_stopped
 from kairos_volumes.topics import report_key, version_of
@@ -290,6 +293,16 @@ class Owner:
         """
         return await self._runs.progress(str(request.get("uid")))
 
+    async def on_directory(self, caller: PeerId, request: Message) -> Message:
+        """Answer {"request": "directory", "uid"} with {"has_files", "id"}, or {} until this machine has the volume.
+
+        `id` is as `directory` in a `Record`.
+        """
+        if (volume := self._volumes.get(str(request.get("uid")))) is None:
+            return {}
+        path = Path(volume.path)
+        return await asyncio.to_thread(lambda: {"has_files": has_files(path), "id": directory_id(path)})
+
     async def on_last_backup(self, caller: PeerId, request: Message) -> Message:
         """Take the last backup of a volume that moves, after its pods have stopped."""
         self._parts.require_master(caller)
@@ -337,6 +350,7 @@ class Owner:
             before_break=history.before_break,
             follower=self._parts.name_of(history.follower) if history.follower else "",
             is_line_slow=history.is_line_slow,
+            lacks_directory=history.lacks_directory,
         )
 
 

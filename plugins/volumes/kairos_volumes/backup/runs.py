@@ -14,6 +14,7 @@ from kairos_core import KairosError
 from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.host.heavy_work import MEMORY_TIMEOUT, HeavyWork, OutOfMemoryError
 from kairos_sdk.peers.messages import Message
+from kairos_volumes.backup.disks import MissingDirectoryError
 from kairos_volumes.backup.earlier import find_earlier_backups
 from kairos_volumes.backup.freeze import Freeze, freeze_limit
 from kairos_volumes.backup.group import Group
@@ -173,6 +174,7 @@ class Runs:
             logger.warning("cannot back up the volume %s: %s", volume.claim, reason, exc_info=error if is_bug else None)
         history.error = reason
         history.failures += 1
+        history.lacks_directory = isinstance(error, MissingDirectoryError)
 
     async def _take(self, volume: Volume, history: History, plan: Plan) -> None:
         if history.is_new:
@@ -184,6 +186,7 @@ class Runs:
             assert history.last is not None
             logger.info("backed up the volume %s as %s", volume.claim, history.last.id)
             history.failures = 0
+            history.lacks_directory = False
             if second_copy := self._second_copies.get(volume.uid):  # there is none while the volume moves
                 await second_copy.start()
             self._report()

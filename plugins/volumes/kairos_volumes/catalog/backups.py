@@ -18,6 +18,11 @@ class Backup(NamedTuple):
     record: Record
     holders: Mapping[str, str]
 
+    @property
+    def has_other_holder(self) -> bool:
+        """True if more than its author's word speaks for it: a holder asks a master before it takes a copy."""
+        return any(holder != str(self.record.author) for holder in self.holders)
+
     def __str__(self) -> str:
         record = self.record
         return f"{record.id} ({format_time(record.date)}, {format_size(record.size)}, from {record.machine})"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from kairos_core import ControlError
@@ -13,9 +13,18 @@ class Origins:
     """Judges backups by the master's list of volumes. A signature proves only who wrote a record, and not its content.
 
     `masters` are peer IDs. The owners' `backups` can name those of an earlier claim on another machine.
+    `names` are those of the cluster's machines, by peer ID, and no two of them are the same.
     """
 
-    def __init__(self, volumes: Sequence[Document], masters: Collection[str], backups: Sequence[Backup] = ()) -> None:
+    def __init__(
+        self,
+        volumes: Sequence[Document],
+        masters: Collection[str],
+        backups: Sequence[Backup] = (),
+        *,
+        names: Mapping[str, str] | None = None,
+    ) -> None:
+        self.names = names or {}
         self.volumes = {each["claim"]: each for each in volumes}
         self._masters = masters
         own = [each.record for each in backups if self.is_by_owner(each)]
@@ -39,8 +48,12 @@ class Origins:
             return True
         if self.owners(record.claim) and (record.claim, record.id) not in self._named:
             return False
-        author = str(backup.record.author)
-        return author in self._masters or any(holder != author for holder in backup.holders)
+        return str(record.author) in self._masters or backup.has_other_holder
+
+    def is_of_deleted_claim(self, backup: Backup) -> bool:
+        """Return True if another claim now has the name of a backup's claim, and a holder speaks for the backup."""
+        volume = self.volumes.get(backup.record.claim)
+        return volume is not None and volume["uid"] != backup.record.uid and backup.has_other_holder
 
     def author_of(self, backup: Backup) -> str:
         """Return the name of an owner, and the peer ID of any other author, which may have chosen any name."""
@@ -48,7 +61,8 @@ class Origins:
 
     def describe(self, backup: Backup) -> str:
         """Return a backup's ID, time, size and author."""
-        return str(Backup(replace(backup.record, machine=self.author_of(backup)), backup.holders))
+        author = self.author_of(backup)
+        return str(Backup(replace(backup.record, machine=self.names.get(author, author)), backup.holders))
 
     def newest(self, backups: Sequence[Backup]) -> Backup | None:
         """Return the backup that stands for a claim: the newest one of its latest owner, or else a credible one.

@@ -16,10 +16,12 @@ from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, KairosError, keep_old_names
 from kairos_core.interfaces.loss import Recovery
 from kairos_volumes import orders, topics
+from kairos_volumes.advice import restore_if, start_or_restore
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import Doubt
 from kairos_volumes.cli.client import JOIN_TIME, Application, VolumeClient
 from kairos_volumes.cli.directing import carry_out, wait_for_pods, wait_until_scheduled
+from kairos_volumes.cli.missing_data import name_missing_data
 from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
 from kairos_volumes.cli.restoring import choose_plan, explain, warn_of_offline_holders, warn_of_other_work
@@ -37,7 +39,10 @@ def restore_lost_volumes(recovery: Recovery) -> None:
     """Offer to restore the volumes of lost machines. Raises KairosError."""
     client = VolumeClient(recovery.api, lost=recovery.lost)
     if recovery.destination is None:
-        _restore_all(client, _volumes(client), recovery, None)
+        listed = _volumes(client)
+        if recovery.has_restored_objects and recovery.rebuild is None:
+            name_missing_data(client, listed, Source(client))
+        _restore_all(client, listed, recovery, None)
     elif (volumes := _wait_for_volumes(client, "kairos volume restore CLAIM --from DESTINATION")) is not None:
         copy = OutsideCopy(recovery.destination)
         chosen = OutsideSource(client, copy, name=recovery.copy, before=recovery.time)
@@ -46,6 +51,8 @@ def restore_lost_volumes(recovery: Recovery) -> None:
         _name_unsupported_volumes(volumes)
         if recovery.time is not None and recovery.rebuild is None:
             _name_later_volumes(volumes, chosen)
+        if recovery.has_restored_objects and recovery.rebuild is None:
+            name_missing_data(client, volumes, OutsideSource(client, copy, asks_holders=True, name=recovery.copy))
         _restore_all(client, volumes, recovery, copy)
 
 
@@ -66,7 +73,7 @@ def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
     for volume in volumes:
         if volume["is_online"] and (backup := _last_backup(volume, source)):
             command = f"{_command(volume['claim'], source)} {backup.record.id} --replace-existing"
-            print_line(f"The volume {volume['claim']} keeps its present data. To take it back too: {command}")
+            print_line(f"The volume {volume['claim']} keeps its present data. To set that aside and go back: {command}")
 
 
 def _last_backup(volume: Document, source: Source) -> Backup | None:
@@ -139,9 +146,8 @@ def _name_shared_volume(volume: Document, source: Source) -> None:
     has_moved = "," in volume["machines"]
     is_affected = has_moved or volume["is_stranded"] or not volume["is_online"]
     if is_affected and volume["machines"] and volume["mode"] != "no":
-        print_line(
-            f"Not restored: the volume {claim}, which nodes share. If its data is lost: {_command(claim, source)}"
-        )
+        advice = restore_if("its data is lost", claim, _command(claim, source))
+        print_line(f"Not restored: the volume {claim}, which nodes share. Check its files first. {advice}")
 
 
 def _command(claim: str, source: Source) -> str:
@@ -219,7 +225,7 @@ def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | 
     if not is_ahead(volume):
         return volume
     print_line(f"The last move or restore of the volume {claim} was to {volume['order']['node']}, which is offline.")
-    print_line(f"If that machine is lost: kairos volume restore {claim}")
+    print_line(start_or_restore("that machine", claim))
     return None
 
 
@@ -235,7 +241,9 @@ def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
         return False
     print_line(f"The volume {claim} is on {volume['node']}, which is offline.")
     if yes:  # it may return with newer data, so only a person decides
-        print_line(f"If that machine is lost: {_command(claim, source)}")
+        print_line(start_or_restore("that machine", claim, _command(claim, source)))
+    else:
+        print_line("If you can switch that machine on, answer no: it may have newer data than any backup.")
     return not yes
 
 

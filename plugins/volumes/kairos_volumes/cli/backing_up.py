@@ -12,6 +12,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
+from kairos_volumes.advice import mount_or_restore, start_or_restore
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.backup_watch import BackupWatch
 from kairos_volumes.cli.choices import owner_of
@@ -58,6 +59,7 @@ def take_backups(
     names: list[str] = []
     taken: dict[str, Backup] = {}
     failures = []
+    advice = "Fix the cause, and try again. See: kairos status"
     planned = dict(zip(move.claims, move.backups, strict=True)) if move else {}
     for volume in volumes:
         claim = volume["claim"]
@@ -70,6 +72,8 @@ def take_backups(
             found = _taken_for(client, volume, names[-1:])
         if found is None:
             failures.append(f"cannot back up {claim}: {report['error'] or _why_not_listed(client)}")
+            if report.get("lacks_directory"):
+                advice = mount_or_restore(claim)
             continue
         if move and report.get("follower") and not _is_near_target(client, found, move):
             report = _wait_for_second_copy(client, claim, wait, move)
@@ -79,7 +83,7 @@ def take_backups(
         if found.record.missing:
             failures.append(f"the backup of {claim} is incomplete: {found.record.missing}")
     if failures:
-        raise ControlError(f"{'; '.join(failures).rstrip('.')}. Fix the cause, and try again. See: kairos status")
+        raise ControlError(f"{'; '.join(failures).rstrip('.')}. {advice}")
     return taken
 
 
@@ -109,9 +113,8 @@ def _send_order(client: VolumeClient, volume: Document, name: str, *, accepts: b
     if not owner and not volume["node"]:
         raise ControlError(f"no pod has used {claim} yet, so it has no data")
     if volume["is_stranded"] or not volume["is_online"]:
-        raise ControlError(
-            f"the machine with the data of {claim} is not online. If it is lost: kairos volume restore {claim}"
-        )
+        advice = start_or_restore(client.name_of(volume), claim)
+        raise ControlError(f"the machine with the data of {claim} is not online. {advice}")
     order = BackupOrder(id=name, owner=owner, uid=report_key(volume["uid"]), time=int(time.time()), accepts=accepts)
     client.orders("back up a volume")("backup", claim, order.to_json())
     return order
@@ -188,8 +191,9 @@ def _say_result(client: VolumeClient, backup: Backup, report: Document) -> None:
         print_line(f"It may be inconsistent, because {record.live}.")
     if record.break_reason:
         print_line(f"Its data has a break: {record.break_reason}.")
-        print_line(f"  To get the earlier data back: kairos volume restore {record.claim} {record.before_break}")
+        restore = f"kairos volume restore {record.claim} {record.before_break}"
         print_line(f"  If the present data is right: kairos volume backup {record.claim} --accept")
+        print_line(f"  To get the earlier data back, and set the present data aside: {restore}")
 
 
 def _warn_of_own_copy(client: VolumeClient) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -71,6 +72,14 @@ class Application:
         ]
 
 
+def names_of(machines: Sequence[Document]) -> dict[str, str]:
+    """Return a name for each of the status' nodes, by peer ID. A name that several have gets the short peer ID."""
+    nodes = [each for each in machines if each["kind"] == "node"]
+    names = {each["peer"]: safe_name(each["name"], PeerId.parse(each["peer"])) for each in nodes}
+    uses = Counter(names.values())
+    return {peer: name if uses[name] == 1 else f"{name} ({peer[-8:]})" for peer, name in names.items()}
+
+
 def parse_claim(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
     """Read a claim as NAMESPACE/NAME. A name alone is in the namespace `default`."""
     claim = text if text is None or "/" in text else f"default/{text}"
@@ -113,6 +122,15 @@ class VolumeClient:
     def status(self) -> StatusDocument:
         """The status of the agent or bridge."""
         return self.api.status()
+
+    @cached_property
+    def names(self) -> dict[str, str]:
+        """The names of the machines in the status, by peer ID. No two are the same."""
+        return names_of(self.status["machines"])
+
+    def name_of(self, volume: Document) -> str:
+        """Return the name of a volume's machine, or else of its Node. They differ after a machine is renamed."""
+        return self.names.get(volume["machines"].partition(",")[0]) or str(volume["node"])
 
     def listing(self, claim: str = "", *, is_fresh: bool = True) -> Document:
         """Return the master's list of volumes, or of one claim's volume together with the usable nodes."""

@@ -26,6 +26,8 @@ from kairos_volumes.cli.survey import survey
 from kairos_volumes.outside_claims import CopiedClaim, claims_in
 from kairos_volumes.record import Record
 
+_UNVERIFIED = "unverified"
+
 _EXAMPLES = examples(
     {
         "kairos volume restore shop/db": "Restore the claim db of the namespace shop from its newest backup.",
@@ -61,23 +63,25 @@ def list_command(claim: str | None, api: str | None, as_json: bool) -> None:
     elif not rows:
         print_line(f"No online machine has a backup of {claim}." if claim else "The cluster has no bound claims.")
     elif claim:
-        _print_backups(rows)
+        _print_backups(rows, origins.names)
     else:
         _print_volumes(rows)
     if not as_json and (copied := outside.get(claim or "")):
         print_line(f"The newest backup in the copy outside the cluster is from {format_time(copied.time)}.")
 
 
-def _print_backups(rows: Sequence[Document]) -> None:
-    cells = [(row["id"], row["node"], *_cells(row), _kind_cell(row)) for row in rows]
+def _print_backups(rows: Sequence[Document], names: Mapping[str, str]) -> None:
+    cells = [(row["id"], names.get(row["node"], row["node"]), *_cells(row), _kind_cell(row)) for row in rows]
     click.echo(format_columns(("BACKUP", "NODE", "SIZE", "TIME", "HOLDERS", "KIND"), cells))
     notes = []
     if newest := next((row for row in rows if row["missing"] and row["is_credible"]), None):
         notes.append(f"The backup {newest['id']} is incomplete: {newest['missing']}")
     breaks = {row["before_break"]: row["break_reason"] for row in rows if row["break_reason"] and row["is_credible"]}
     notes += [f"The data has a break after the backup {name}: {reason}" for name, reason in breaks.items()]
-    if not all(row["is_by_owner"] for row in rows):
-        notes.append("A peer ID stands for a machine that Kubernetes does not name as an owner of this volume.")
+    if any(_kind_cell(row) == _UNVERIFIED for row in rows):
+        notes.append("An unverified backup is from a machine that Kubernetes does not name as an owner of this volume.")
+    if any(row["node"] == row["author"] and row["author"] not in names for row in rows):
+        notes.append("A peer ID stands for a machine that is no longer in the cluster.")
     if notes:
         click.echo()
     for note in notes:
@@ -85,8 +89,10 @@ def _print_backups(rows: Sequence[Document]) -> None:
 
 
 def _kind_cell(row: Document) -> str:
+    if row["is_of_deleted_claim"]:
+        return f"{row['kind']}, of a deleted claim"
     if not row["is_credible"]:
-        return "unverified"
+        return _UNVERIFIED
     return f"{row['kind']}, after a break" if row["break_reason"] else str(row["kind"])
 
 
@@ -125,7 +131,7 @@ def _volume_rows(origins: Origins, backups: Sequence[Backup], absent: str) -> li
     for claim, left in sorted(found.items()):
         newest = origins.newest(left)
         row = {"claim": claim, "node": "", "path": "", "problem": None, "failure": ""}
-        row["state"] = absent if newest else "unverified"
+        row["state"] = absent if newest else _UNVERIFIED
         row["backup"] = _backup_row(origins, newest or left[0])
         row["group"] = []
         rows.append(row)
@@ -184,6 +190,7 @@ def _backup_row(origins: Origins, backup: Backup) -> dict[str, Any]:
         "author": str(record.author),
         "is_by_owner": origins.is_by_owner(backup),
         "is_credible": origins.is_credible(backup),
+        "is_of_deleted_claim": origins.is_of_deleted_claim(backup),
     }
 
 

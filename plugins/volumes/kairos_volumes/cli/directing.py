@@ -30,6 +30,9 @@ START_TIME = 600.0
 STUCK_TIME = 45.0
 """Seconds for which Kubernetes may report an obstacle. The scheduler and the kubelet try again within that time."""
 
+USUAL_START = 20.0
+"""Seconds before Kubernetes' reason for a pod that is not ready is shown. Until then, it may be from the restore."""
+
 SCHEDULING_TIME = 20.0
 """Seconds to wait until pods have a node."""
 
@@ -200,7 +203,7 @@ def _command(plan: Plan) -> str:
 
 
 def _report(plan: Plan, item: Item, message: str) -> None:
-    node = plan.target["node"]
+    node = plan.target["name"]
     if message != orders.KEPT:
         outcome = "moved to" if plan.is_move else "restored on"
         print_line(f"{item.claim} is {outcome} {node}.")
@@ -232,6 +235,7 @@ def wait_until_ready(client: VolumeClient, application: Application, claims: str
         return
     names = ", ".join(each["name"] for each in application.workloads if each["expects_pod"])
     progress = Progress(min(wait, START_TIME))
+    usual = Progress(USUAL_START)
     stuck = 0.0
     while not (pods := client.pods(claim)).get("is_ready"):
         reason = pods.get("reason") or "no pod has started yet"
@@ -242,6 +246,6 @@ def wait_until_ready(client: VolumeClient, application: Application, claims: str
                 f"the data of {claims} is in place, but {names} is not ready: {reason.rstrip('.')}. Kubernetes "
                 f"keeps trying. See: kubectl -n {namespace} describe pods"
             )
-        progress.report(f"{names}: {reason}")
+        progress.report(f"{names}: {reason}" if usual.is_over else f"Waiting for the pods of {names} to start")
         progress.pause(PAUSE)
     print_line(f"The pods of {names} are ready.")

@@ -93,7 +93,7 @@ class _Export:
             raise ControlError(f"no online machine has the backup {name!a}. See: kairos volume list CLAIM")
         for backup in found:
             if not self._origins.is_credible(backup):
-                print_line(f"{backup.record.claim}: warning: {_not_by_owner(backup)}")
+                print_line(f"{backup.record.claim}: warning: {_not_by_owner(backup, self._origins)}")
             if not self._copy(backup):
                 self.failed.add(backup.record.claim)
         claims = {each.record.claim for each in found}
@@ -120,7 +120,7 @@ class _Export:
         """Export the credible backups of a claim that have these IDs. Return those that are now in the directory."""
         if doubtful := next((each for each in latest if not self._origins.is_credible(each)), None):
             options = f"--claim {claim} --backup {doubtful.record.digest[:24]}"
-            print_line(f"{claim}: skipped: {_not_by_owner(doubtful)}. To export it, use: {options}")
+            print_line(f"{claim}: skipped: {_not_by_owner(doubtful, self._origins)}. To export it, use: {options}")
         backups = [each for each in latest if self._origins.is_credible(each)]
         if not ids <= {each.record.id for each in backups}:
             backups = [each for each in self._client.backups(claim) if self._origins.is_credible(each)]
@@ -161,8 +161,11 @@ class _Export:
         return True
 
 
-def _not_by_owner(backup: Backup) -> str:
-    return f"the backup {backup.record.id} is from {backup.record.author}, which is not known to have had this volume"
+def _not_by_owner(backup: Backup, origins: Origins) -> str:
+    author = origins.names.get(str(backup.record.author), backup.record.author)
+    if origins.is_of_deleted_claim(backup):
+        return f"the backup {backup.record.id} is from the deleted claim of this name, on {author}"
+    return f"the backup {backup.record.id} is from {author}, which is not known to have had this volume"
 
 
 @click.command()

@@ -18,6 +18,7 @@ from kairos_core.interfaces.loss import Loss
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Document
 from kairos_volumes.cli.client import transfers_of
+from kairos_volumes.cli.last_backups import take_last_backups
 
 PLAN_TIME = 120.0
 """Seconds to wait for the plan. It needs a few requests for each claim."""
@@ -40,19 +41,21 @@ def describe_loss(loss: Loss) -> None:
 
 
 def copy_backups(loss: Loss) -> None:
-    """Copy the backups that a machine holds to other machines. Raises ControlError."""
+    """Back up a machine's volumes, and copy the backups that it holds to other machines. Raises ControlError."""
     client = ApiClient(loss.api)
-    _require_no_transfer(client, loss.peer)
+    _require_no_transfer(client, loss)
+    take_last_backups(loss)
     if (plan := _plan(client, loss)) is None:
         return
     if plan.get("is_unchecked"):
-        raise _refusal(loss.peer, f"the backups that it holds could not be checked: {plan['reason'].rstrip('.')}")
+        reason = plan["reason"].rstrip(".")
+        raise _refusal(loss, f"the backups that it holds could not be checked: {reason}. Run this again")
     if plan["state"] == "working":
-        raise _refusal(loss.peer, "the backups that it holds could not be counted in time")
+        raise _refusal(loss, "the backups that it holds could not be counted in time. Run this again")
     if plan["state"] == "unreachable" and plan["only"]:
-        raise _cannot_copy(loss.peer, plan)
+        raise _cannot_copy(loss, plan)
     if any(each["copying"] for each in plan.get("claims", ())):
-        _copy(client, loss.peer, plan["claims"], Progress(loss.timeout))
+        _copy(client, loss, plan["claims"], Progress(loss.timeout))
 
 
 def _plan(client: ApiClient, loss: Loss) -> Document | None:
@@ -71,7 +74,7 @@ def _plan(client: ApiClient, loss: Loss) -> Document | None:
         }
 
 
-def _require_no_transfer(client: ApiClient, peer: str) -> None:
+def _require_no_transfer(client: ApiClient, loss: Loss) -> None:
     """Raise ControlError while a move or restore of a volume needs the machine.
 
     Without its source, a move loses the writes since its first backup. Waiting is no better: the volume may end up on
@@ -81,20 +84,21 @@ def _require_no_transfer(client: ApiClient, peer: str) -> None:
     signed_values = partial(Signer.signed_values, client)
     is_move_planned = bool(orders.planned_moves(signed_values, status["network_id"]))
     progress = Progress(LISTING_TIME)
-    while not (found := transfers_of(status, peer)):
+    while not (found := transfers_of(status, loss.peer)):
         if not is_move_planned or progress.is_over:
             return
         progress.pause()
         status = client.status()
-    raise _still_needed(peer, found[0])
+    raise _still_needed(loss, found[0])
 
 
-def _still_needed(peer: str, activity: Document) -> ControlError:
+def _still_needed(loss: Loss, activity: Document) -> ControlError:
     stop = f", or run: {activity['stop_command']}" if activity["stop_command"] else ""
     return ControlError(
         printable(
             f"nothing was removed, because work in progress needs the machine: {activity['title']}. Wait for it "
-            f"(kairos volume list){stop}. To remove the machine anyway: kairos node remove {peer[-8:]} --force"
+            f"(kairos volume list){stop}. To remove the machine anyway, which may lose the volume's last writes: "
+            f"{loss.forced_removal}"
         )
     )
 
@@ -130,29 +134,30 @@ def _describe(plan: Document) -> Iterator[str]:
             yield f"First, other machines get copies of the backups that it holds: {copying}"
 
 
-def _copy(client: ApiClient, peer: str, planned: Sequence[Document], progress: Progress) -> None:
+def _copy(client: ApiClient, loss: Loss, planned: Sequence[Document], progress: Progress) -> None:
     """Wait for the copies. Raises ControlError if a backup would be lost that the plan has not named."""
-    result = _ask(client, peer, progress, is_trial=False)
+    result = _ask(client, loss.peer, progress, is_trial=False)
     if result["state"] == "unreachable":
-        raise _cannot_copy(peer, result)
+        raise _cannot_copy(loss, result)
     if result["state"] == "working" or any(each["copying"] for each in result["claims"]):
-        raise _refusal(peer, "other machines are still copying its backups. Run this again, with a longer --timeout")
+        raise _refusal(loss, "other machines are still copying its backups. Run this again, with a longer --timeout")
     announced = {each["claim"] for each in planned if each["lost"]}
     if lost := [each for each in result["claims"] if each["lost"] and each["claim"] not in announced]:
         names = _names(each["claim"] for each in lost)
-        raise _refusal(peer, f"backups of {names} would be lost. {lost[0]['reason']}. Fix that, and run this again")
+        raise _refusal(loss, f"backups of {names} would be lost. {lost[0]['reason']}. Fix that, and run this again")
     for line in _shortages([each for each in result["claims"] if not each["lost"]], "still"):
         print_line(line)
     if not result["claims"]:
         print_line("Other machines now hold its backups.")
 
 
-def _cannot_copy(peer: str, answer: Document) -> ControlError:
-    return _refusal(peer, f"the backups that it holds cannot be copied: {answer['reason'] or 'it has gone offline'}")
+def _cannot_copy(loss: Loss, answer: Document) -> ControlError:
+    reason = answer["reason"].rstrip(".") or "it has gone offline"
+    return _refusal(loss, f"the backups that it holds cannot be copied: {reason}. Fix that, and run this again")
 
 
-def _refusal(peer: str, reason: str) -> ControlError:
-    anyway = f"To remove it without its backups: kairos node remove {peer[-8:]} --force"
+def _refusal(loss: Loss, reason: str) -> ControlError:
+    anyway = f"To remove it anyway, and lose the backups that only it holds: {loss.forced_removal}"
     return ControlError(printable(f"nothing was removed, because {reason}. {anyway}"))
 
 

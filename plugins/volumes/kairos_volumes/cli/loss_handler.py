@@ -7,13 +7,15 @@ from kairos_core.interfaces.loss import Loss, LossHandler, Recovery
 from kairos_volumes import orders
 from kairos_volumes.cli.after_loss import restore_lost_volumes
 from kairos_volumes.cli.handing_over import copy_backups, describe_loss
+from kairos_volumes.cli.last_backups import describe_last_backups
 from kairos_volumes.settings import NAME
 
 
 class VolumesLossHandler(LossHandler):
-    """Saves the backups that a machine holds, and restores the volumes of lost machines."""
+    """Saves a machine's volumes and the backups that it holds, and restores the volumes of lost machines."""
 
     def plan(self, loss: Loss) -> None:
+        describe_last_backups(loss)
         describe_loss(loss)
 
     def save(self, loss: Loss) -> None:

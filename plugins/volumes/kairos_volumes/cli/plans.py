@@ -11,7 +11,7 @@ from kairos_core import ControlError
 from kairos_volumes import orders
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.cli.choices import choose_backup, choose_backups, choose_node, is_named, is_on, machines_of
-from kairos_volumes.cli.client import Application
+from kairos_volumes.cli.client import Application, names_of
 
 
 class Item(NamedTuple):
@@ -61,6 +61,19 @@ class Plan:
         return replace(
             self, items=[each._replace(action=action) if each.claim in claims else each for each in self.items]
         )
+
+    def confirmed(self) -> Plan:
+        """Return this plan for an operator who has chosen its backups, and will confirm its description.
+
+        That says what happens to the files that are in use. Files on any other machine still need a decision.
+        """
+        items = [
+            each._replace(action=orders.REPLACE)
+            if each.action == orders.CHECK and is_on(each.volume, self.target)
+            else each
+            for each in self.items
+        ]
+        return replace(self, items=items)
 
     def rolled_back(self) -> Plan:
         """Return this plan with consent to set aside the present files of the named claim, but not of the others."""
@@ -129,14 +142,15 @@ def newest_of(node: Document, volume: Document, backups: Sequence[Backup]) -> st
 
 def describe_restore(plan: Plan) -> Iterator[str]:
     """Yield the lines that tell the operator what a restore will do."""
-    target = f"{plan.target['name']} ({plan.target['peer'][-8:]})"
+    names = names_of(plan.application.machines)
+    target = names.get(plan.target["peer"], plan.target["name"])
     restored = [(each, each.backup) for each in plan.items if each.backup and not plan.stays(each)]
     for item, backup in restored:
         if item.action == orders.KEEP:
             yield f"This puts {item.claim} on {target}, with the files that are there, or else the backup {backup}."
         else:
             yield f"This restores {item.claim} on {target} from the backup {backup}."
-        yield from _warnings(item, backup)
+        yield from _warnings(item, backup, names)
     for item in plan.items:
         if item.backup is None and not plan.stays(item):
             yield describe_excluded(item.volume, plan.target)
@@ -152,12 +166,16 @@ def describe_restore(plan: Plan) -> Iterator[str]:
     yield from describe_pods(plan.application, plan.target)
 
 
-def _warnings(item: Item, backup: Backup) -> Iterator[str]:
+def _warnings(item: Item, backup: Backup, names: Mapping[str, str]) -> Iterator[str]:
     record = backup.record
     if record.claim == item.claim and str(record.author) not in machines_of(item.volume):
-        is_checked = any(holder != str(record.author) for holder in backup.holders)  # a holder has asked a master
-        origin = "It is from an earlier claim or machine" if is_checked else "Any member can invent a backup"
-        yield f"- Its author, {record.author}, has never had this volume. {origin}."
+        author = names.get(str(record.author), f"the former machine {record.author.short}")
+        if not backup.has_other_holder:
+            yield f"- Its author, {author}, has never had this volume. Any member can invent a backup."
+        elif record.uid != item.volume["uid"]:
+            yield f"- It is from the deleted claim of this name, on {author}."
+        else:
+            yield f"- It is from {author}, which Kubernetes does not name as a machine of this volume."
     if record.missing:
         yield f"- The backup is incomplete: {record.missing}."
     elif record.has_dump:

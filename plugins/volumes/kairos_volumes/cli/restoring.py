@@ -89,8 +89,8 @@ def restore(  # noqa: PLR0913 - one parameter for each option
     """Restore a volume with the other claims of its pods, and wait until the pods are ready.
 
     BACKUP is an ID from `kairos volume list CLAIM`. Without it, the newest backup is used, unless that is doubtful. The
-    volume's node may be lost. If a node has data that the backup lacks, the command asks. With --yes, it sets the data
-    of CLAIM aside if you name a BACKUP, and otherwise stops.
+    volume's node may be lost. If you name a BACKUP, the present data of CLAIM is set aside. Otherwise, if a node has
+    data that the backup lacks, the command asks, or stops with --yes.
     Claims of the pods that have separate backups can each get a BACKUP.
     """
     if keep_existing and replace_existing:
@@ -190,6 +190,7 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
     backups = source.of(application)
     if not backups[volume["claim"]] and volume["mode"] != "no":
         _require_backups(source, volume["claim"])
+    is_chosen = bool(names)
     while True:
         try:
             plan = plan_restore(application, backups, names, node, only=only)
@@ -201,10 +202,11 @@ def choose_plan(  # noqa: PLR0913 - the options of the command
                 names = [*names, doubt.common.record.id]
             elif can_ask(yes=yes):
                 names = [*names, _ask_which(doubt)]
+                is_chosen = True
             else:
                 raise
         else:
-            return plan
+            return plan.confirmed() if is_chosen and can_ask(yes=yes) and not keep_existing else plan
 
 
 def _require_all_holders(plan: Plan, source: Source, names: Sequence[str]) -> None:
@@ -296,10 +298,13 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
     stays_pending = application.expects_pods and not (target["suits_pods"] or force)
     if stays_pending and can_ask(yes=yes):  # a script may change the pods' node selector next
         why = target["why"].rstrip(".")
-        raise ControlError(f"the pods of {claim} cannot run on {target['name']}: {why}. To move it anyway, use --force")
+        raise ControlError(
+            f"the pods of {claim} cannot run on {target['name']}: {why}. Change that, or choose another node. To move "
+            "it anyway, which stops them until they can run there, use --force"
+        )
     copied = [each for each in volumes if each["mode"] != "no" or each["claim"] == claim]
     for volume in volumes:
-        way = f"This moves {volume['claim']} from {volume['node']} to {target['name']}, through a backup."
+        way = f"This moves {volume['claim']} from {client.name_of(volume)} to {target['name']}, through a backup."
         print_line(way if volume in copied else describe_excluded(volume, target))
     for line in (*describe_manifests(volumes, target), *describe_pods(application, target)):
         print_line(line)
@@ -326,7 +331,7 @@ def move(  # noqa: PLR0913, PLR0917 - one parameter for each option
         else:
             carry_out(client, plan, wait, yes=yes)
     for volume in volumes:
-        print_line(f"The old directory stays on {volume['node']} until you delete it: {volume['path']}")
+        print_line(f"The old directory stays on {client.name_of(volume)} until you delete it: {volume['path']}")
     if stays_pending:
         _warn_of_pending_pods(plan)
     elif not no_wait:

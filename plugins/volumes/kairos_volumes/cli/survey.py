@@ -27,4 +27,4 @@ def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str
     backups = client.backups(claim)
     if failure and not backups:
         raise failure
-    return Origins(volumes, client.masters, backups), backups, str(failure or "")
+    return Origins(volumes, client.masters, backups, names=client.names), backups, str(failure or "")

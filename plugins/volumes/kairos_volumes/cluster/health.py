@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 from kairos_core import Member, safe_name
 from kairos_core.model import Command, Remedy
 from kairos_volumes import finding_kinds
+from kairos_volumes.advice import mount_or_restore, restore_if, start_or_restore
 from kairos_volumes.claims import BACKUP, MACHINES
 from kairos_volumes.topics import MAX_ENTRY
 from kairos_volumes.volume import Report, Volume
@@ -103,7 +104,10 @@ def problem_of(it: Facts) -> Problem | None:
     if volume.is_stranded:
         return _of_stranded(it)
     if volume.is_lost:
-        advice = "Create that again. Or delete the claim and create it again, start its pod, and then run: "
+        advice = (
+            "Create that again, which keeps its files. Or go back to a backup, without the writes since then: delete "
+            "the claim and create it again, start its pod, and run: "
+        )
         reason = f"is Lost: its PersistentVolume {volume.name} was deleted"
         return Problem(True, reason, Remedy(advice, _restore(volume)), code=finding_kinds.LOST.code)
     if volume.mode == "no":
@@ -120,23 +124,26 @@ def _of_switching(it: Facts) -> Problem:
         reason = "is being restored or moved, so its pods are stopped"
         return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
     reason = "is left from a restore or a move that no master continues, so its pods cannot start"
-    remedy = _restore(volume) if it.has_key else Remedy(_NO_KEY.remedy, "; then: ", _restore(volume))
+    remedy = Remedy("this asks before it replaces any file that the backup lacks: ", _restore(volume))
+    if not it.has_key:
+        remedy = Remedy(_NO_KEY.remedy, "; then ", remedy)
     return Problem(True, reason, remedy, code=finding_kinds.SWITCH_ABANDONED.code)
 
 
 def _of_stranded(it: Facts) -> Problem:
     volume = it.volume
-    cause = f"its data was on a machine that is no longer {volume.node}, or that has been offline for a day"
+    cause = f"its machine has been offline for a day, or is no longer the Node {volume.node}"
+    start = f"If {it.owner} is only off, switch it on. "
     if volume.mode == "no":
-        remedy = Remedy("to go on with an empty directory: ", _restore(volume))
+        remedy = Remedy(start, "If it is lost, go on with an empty directory: ", _restore(volume))
         return Problem(
             False, f"is stranded, and is excluded from backups: {cause}", remedy, code=finding_kinds.STRANDED.code
         )
     if not it.has_key:
         return _NO_KEY
     keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
-    condition = "to go on with the directory that the node has now"
-    remedy = _either(condition, keep, "to get the data back: ", _restore(volume))
+    reinstalled = Remedy("If it was reinstalled and still has the files, run `", keep, "`. ")
+    remedy = Remedy(start, reinstalled, restore_if("the files are lost", volume.claim))
     return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code=finding_kinds.STRANDED.code)
 
 
@@ -173,19 +180,25 @@ def _back_up_again(volume: Volume) -> Remedy:
 
 
 def _of_data(it: Facts) -> Problem | None:
-    """Return why a restore of the newest backup may not bring the application's data back."""
+    """Return why the data is gone, or why a restore of the newest backup may not bring it back."""
     report = it.report or Report()
     volume = it.volume
+    if report.lacks_directory and it.is_online:
+        kind = finding_kinds.BACKUP_FAILED if it.is_recent else finding_kinds.BACKUP_LATE
+        reason = f"lacks its data on {it.owner}: {report.error}"
+        return Problem(not it.is_recent, reason, mount_or_restore(volume.claim), code=kind.code)
     if report.break_reason:
         accept = Command(f"kairos volume backup {volume.claim} --accept")
         restore = Command(f"{_restore(volume)} {report.before_break}".strip())
         exclude = Remedy("if it needs no backups, run `", _exclude(volume), "`. ")
-        remedy = _either("if the present data is right", accept, exclude, "To get the earlier data back: ", restore)
+        back = "To get the earlier data back, and set the present data aside: "
+        remedy = _either("if the present data is right", accept, exclude, back, restore)
         return Problem(
             True, f"has a break in its data: {report.break_reason}", remedy, code=finding_kinds.DATA_BREAK.code
         )
     if report.missing:
-        remedy = _either("if its disk is failing", _restore(volume), _back_up_again(volume))
+        again = Command(f"kairos volume backup {volume.claim}")
+        remedy = Remedy("fix the cause, and run `", again, "`. ", restore_if("its disk is failing", volume.claim))
         return Problem(
             True, f"has an incomplete backup: {report.missing}", remedy, code=finding_kinds.BACKUP_INCOMPLETE.code
         )
@@ -210,7 +223,7 @@ def _of_backups(it: Facts) -> Problem | None:
         remedy = again
         if not it.is_online:
             reason = f"{it.owner} is offline"
-            remedy = Remedy("if it is lost: ", _restore(it.volume))
+            remedy = start_or_restore(it.owner, it.volume.claim)
         elif it.report is None and it.known_for > FIRST_REPORT:
             reason = f"{it.owner} does not run the plugin volumes"
             remedy = Command("kairos upgrade agent ARCHIVE")
@@ -255,7 +268,7 @@ def _of_own_copy(it: Facts) -> Problem | None:
     mirror = Command("kairos backup mirror DESTINATION")
     if not it.is_online:
         reason = f"has its newest backup only on its own machine, and {it.owner} is offline"
-        return Problem(False, reason, Remedy("if it is lost: ", _restore(it.volume)), code="volume-no-copy")
+        return Problem(False, reason, start_or_restore(it.owner, it.volume.claim), code="volume-no-copy")
     if it.offline and is_outside:
         reason = f"has its newest backup on no other machine, because {it.offline}. Its outside copy is current"
         return Problem(False, reason, "start another machine", code="volume-one-copy")

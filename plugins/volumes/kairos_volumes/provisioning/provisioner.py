@@ -125,7 +125,9 @@ class Provisioner:
         except ValueError:  # the volume names no machine
             return
         if nodes:
-            raise OperationError(f"{nodes[0]}: it is offline. If it will not return: kubectl delete node {nodes[0]}")
+            raise OperationError(
+                f"{nodes[0]}: it is offline. Switch it on. If it is lost: kubectl delete node {nodes[0]}"
+            )
 
     async def _ask(self, machine: Member, request: str, volume: str) -> bool:
         """Return True if a machine has finished a request, and False if it still works. Raises OperationError."""

@@ -164,7 +164,7 @@ class Director:
         if not self._must_finish and orders.is_cancelled(self._parts.host, self._first):
             error = Refused(_CANCELLED, orders.CANCELLED)  # the target may have been the first to notice
         logger.warning("the restore of %s has failed: %s", self._claims, error)
-        self.progress = "giving up" if is_outage(error) else "deleting the restored files"
+        self.progress = "giving up" if is_outage(error) else "cleaning up"
         request = {"request": "abort", "keep": is_outage(error)}
         for each in switches:
             with suppress(KairosError):
@@ -333,7 +333,7 @@ class Director:
         if reply.get("is_swapped"):
             return True
         if found := clean(reply.get("found"), 200):
-            message = f"{order.path} on {order.node} has data that the backup lacks: {found}"
+            message = f"{order.path} on {self._parts.name_of(self._target)} has data that the backup lacks: {found}"
             raise Refused(message, orders.WOULD_REPLACE)
         if order.record and order.action != orders.REPLACE and not order.is_move and not self._is_in_place(switch):
             await self._check_owner(switch)

@@ -1,0 +1,26 @@
+"""Which volumes count as having lost their data, after a restore of the cluster."""
+
+import pytest
+from kairos_volumes.cli.missing_data import lost_backup
+from kairos_volumes.places import Arrival, Place
+
+from plugins.volumes.tests.test_choices import backup, volume
+
+RESTORED = volume(1, place=Place(arrival=Arrival(id="order", time=20)).to_json())
+
+
+@pytest.mark.parametrize(
+    ("described", "directory", "fields", "is_lost"),
+    [
+        pytest.param(volume(1), {"has_files": True, "id": "same"}, {}, False, id="intact"),
+        pytest.param(volume(1), {"has_files": False, "id": ""}, {}, True, id="deleted"),
+        pytest.param(volume(1), {"has_files": True, "id": "new"}, {}, True, id="filled again by a pod"),
+        pytest.param(volume(1), {"has_files": True, "id": ""}, {}, False, id="no time of birth"),
+        pytest.param(volume(1), {"has_files": False, "id": "same"}, {"size": 0}, False, id="always empty"),
+        pytest.param(RESTORED, {"has_files": True, "id": "new"}, {}, False, id="restored since the backup"),
+        pytest.param(RESTORED, {"has_files": True, "id": "new"}, {"after_restore": "order"}, True, id="and before"),
+    ],
+)
+def test_the_data_is_gone_if_the_directory_is_empty_or_another_one(described, directory, fields, is_lost):
+    newest = backup(1, 10, directory="same", **fields)
+    assert lost_backup(described, directory, [backup(1, 5), newest]) == (newest if is_lost else None)
