@@ -119,9 +119,9 @@ def left_error(mark: Path) -> LeftError:
     with suppress(OSError):
         if b"revoked" in mark.read_bytes():
             return LeftError(
-                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos with "
-                "its Kubernetes data (kairos uninstall --purge), install it again, and have the "
-                "administrator approve it (kairos admit).",
+                "this machine was revoked, and has left its network. To use it again, stop the agent, remove Kairos "
+                "with its Kubernetes data (kairos uninstall --purge), install it again, and have the administrator "
+                "approve it (kairos admit).",
                 "kairos uninstall --purge",
             )
     return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")

@@ -30,7 +30,7 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 - workers leave the old cluster and join the new one; their workloads stop;
 - the data of the old cluster stays on its masters, untouched; an old master that returns needs your decision.
 Do this only if the master is permanently lost and has no backup, or if the cluster's keys were stolen.
-To keep the data and the keys, run instead: kairos restore"""
+If the master is only off, switch it on. To keep the data and the keys, run instead: kairos restore"""
 
 USED_DATABASE = """\
 The old cluster stays in its external database, and a new one cannot start there. Stop Kubernetes on the old masters

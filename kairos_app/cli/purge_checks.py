@@ -140,7 +140,7 @@ def _check_saved_state(purge: Purge, state: Path) -> None:
 
 def _refuse(reason: str, *, force: bool) -> None:
     if not force:
-        advice = "For a current answer, start the agent. To erase this machine anyway, add --force"
+        advice = "For a current answer, start the agent. To erase it anyway, which may stop the cluster, add --force"
         raise ControlError(printable(f"{reason}. Nothing was changed. {advice}"))
     click.echo(printable(f"Warning: --force overrides this check: {reason}"), err=True)
 

@@ -90,7 +90,7 @@ def revoke(  # noqa: PLR0913 - one for each option
     subject = _find(signer, node)
     other = signer.other_cluster(subject)
     if other and not (force and is_peer_id(node)):  # a stolen machine can report any network id
-        advice = f"If you have no such cluster: kairos revoke {subject['peer']} --force"
+        advice = f"If you have no such cluster, ban the machine permanently: kairos revoke {subject['peer']} --force"
         raise ControlError(f"{other_cluster_message(node, other)}. {advice}")
     if not dry_run:
         signer.require_contact()
@@ -160,7 +160,7 @@ def _check(subject: Subject, *, force: bool) -> None:
     if subject["is_master"] and not force:
         raise ControlError(
             f"{_label(subject)} is a master: revoking it destroys the cluster if too few other masters remain. "
-            "Nothing was changed. To revoke it anyway, use --force."
+            "Nothing was changed. Unless it was stolen, use kairos node remove. To revoke it anyway, use --force."
         )
 
 

@@ -46,7 +46,7 @@ def check_removal(view: View, decision: Decision | None, machine: NodeEntry, *, 
         argument = node if is_safe_name(node) else "NAME"
         raise ControlError(
             f"{name} is offline, and the masters run a Kairos that cannot remove offline machines. Upgrade a master, "
-            f"or run: kubectl delete node {argument}"
+            f"or delete only its Node and its pods: kubectl delete node {argument}"
         )
 
 

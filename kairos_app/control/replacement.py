@@ -78,8 +78,8 @@ def check_is_not_only_master(it: Situation, dead: NodeEntry) -> None:
         name = safe_name(dead.name, dead.peer)
         has_namesake = any(each.name == dead.name for peer, each in it.view.nodes.items() if peer in it.view.alive)
         raise ControlError(
-            f"{name} is the only master, so its data must come from a backup. Run: kairos restore"
-            + (f" --to {name}" if has_namesake else "")
+            f"{name} is the only master. Start it if you can. Otherwise its data must come from a backup, without "
+            "the changes since then: kairos restore" + (f" --to {name}" if has_namesake else "")
         )
 
 
@@ -98,7 +98,10 @@ def _check(it: Situation, dead: NodeEntry, heir: NodeEntry, *, has_etcd: bool) -
     if view.wish_of(heir.peer) is Role.NONE:
         raise ControlError(f"{name} is leaving, or has the role none. Choose another machine with --with")
     if succession.is_in_use(view, dead.node, apart_from=(dead.peer, heir.peer)):
-        raise ControlError(f"another machine has the node name by now. Run: kairos node remove {dead.peer.short}")
+        raise ControlError(
+            "another machine has the node name by now. If the old one is permanently lost, give it up with its local "
+            f"volumes: kairos node remove {dead.peer.short}"
+        )
     if heir.peer in it.masters and it.masters - it.serving - {dead.peer}:
         raise ControlError(f"{name} is a master, and can join again only while all other masters are ready")
 

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 
+from kairos_app.health.lost_machines import RESTORE, RESTORE_IF_LOST, remove_if_lost
 from kairos_app.health.rival_clusters import ONE_CLUSTER, rival_clusters
 from kairos_app.health.summary import LIST_OF_MASTERS, REVOCATION, WATCH
 from kairos_core.cluster import datastore, forgotten_masters, master_departure, master_replacement, node_removal, roles
@@ -22,7 +23,6 @@ from kairos_core.cluster.view import Phase, View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Cause, Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
 
-RESTORE = Command("kairos restore")
 SET_CLOCK = Remedy(Command("timedatectl set-ntp true"), "  # without a time server: date -s 'YYYY-MM-DD hh:mm:ss'")
 
 MAX_MACHINES = 3
@@ -30,6 +30,10 @@ MAX_MACHINES = 3
 
 _START = Command("kairos start")
 _NEW_GENERATION = Command("kairos cluster new-generation")
+
+_OLD_DISK_OR_RESTORE = Remedy(
+    "put the old disk back, or go back to a backup, without the changes since then: ", RESTORE
+)
 
 _ELECTION_STATE_LOST = FindingKind("election-state-lost", is_per_machine=True)
 _FIRST_MASTER_OFFLINE = FindingKind("first-master-offline", cause=Cause.OFFLINE_MASTER)
@@ -172,7 +176,11 @@ def _memory(it: ClusterFacts) -> Finding | None:
     if is_stranded(it.view, it.spec.rules):
         message += f"; {len(it.view.voters() - {it.view.me})} other voters are too few to recover it from"
         return Finding(
-            "memory", verdict, message, Remedy("add a machine, or: ", _NEW_GENERATION), kind=_ELECTION_STATE_LOST
+            "memory",
+            verdict,
+            message,
+            Remedy("add a machine, or abandon any cluster that was elected: ", _NEW_GENERATION),
+            kind=_ELECTION_STATE_LOST,
         )
     return Finding(
         "memory", verdict, message, Remedy("start the other voting nodes: ", _START), kind=_ELECTION_STATE_LOST
@@ -229,36 +237,37 @@ def _initialiser(it: ClusterFacts) -> Finding | None:
     verdict = Severity.NOTE if others else Severity.WRONG
     if decision.init in view.revoked:  # a restore would keep those keys
         message = f"{name} is revoked, and had the keys of the cluster"
-        return Finding("first master", verdict, message, _NEW_GENERATION, code="first-master-revoked", subject=name)
+        new_keys = Remedy(
+            "only a new cluster has new keys; save your data first, as it starts empty: ", _NEW_GENERATION
+        )
+        return Finding("first master", verdict, message, new_keys, code="first-master-revoked", subject=name)
     if decision.init in roles.assigned(view, decision).expelled:
         return Finding("first master", Severity.OK, f"another master has replaced the first master {name}")
     if node is not None and node.incarnation != decision.incarnation:
         message = f"the disk of {name}, which initialised the cluster, was replaced; it will not initialise another"
-        remedy = Remedy(f"on {name}: ", Command("kairos status")) if others else RESTORE
+        remedy = Remedy(f"on {name}: ", Command("kairos status")) if others else _OLD_DISK_OR_RESTORE
         return Finding("first master", verdict, message, remedy, code="first-master-disk-replaced", subject=name)
     if it.situation.is_silent(decision.init):
         rest = f"; {len(others)} other masters are online" if others else ", and there is no other master"
         rest += f"; {why}" if (why := _obstacle(it)) else ""
-        if_lost = _command_for_lost_master(it, decision, decision.init)
-        remedy = Remedy(f"restart {name}")
-        if if_lost:
-            remedy = Remedy(remedy, "; if it is permanently lost: ", if_lost)
+        if_lost = _advice_for_lost_master(it, decision, decision.init)
+        remedy = Remedy(f"restart {name}", if_lost)
         if not view.alive - {view.me}:  # with no third machine, either of the two may be the disconnected one
             first = "check this machine's cable and its site's uplink"
-            remedy = Remedy(f"{first}, then {name}; if that machine is permanently lost: ", if_lost or RESTORE)
+            remedy = Remedy(f"{first}, then {name}", if_lost or RESTORE_IF_LOST)
         return Finding(
             "first master", verdict, f"{name} does not answer{rest}", remedy, kind=_FIRST_MASTER_OFFLINE, subject=name
         )
     return Finding("first master", Severity.OK, f"{name} is online")
 
 
-def _command_for_lost_master(it: ClusterFacts, decision: Decision, master: PeerId) -> Command | None:
-    """Return the command for a master that never returns, or None if the majority of etcd replaces it."""
+def _advice_for_lost_master(it: ClusterFacts, decision: Decision, master: PeerId) -> str:
+    """Return the end of the advice, for a master that never returns, or "" if the majority of etcd replaces it."""
     if not master_replacement.can_remove_lost(it.view, decision):
-        return RESTORE
+        return RESTORE_IF_LOST
     if it.situation.has_external_datastore:
-        return Command(f"kairos node remove {it.situation.unique_name_of(master)}")
-    return None
+        return remove_if_lost(it.situation.unique_name_of(master))
+    return ""
 
 
 def _pause(it: ClusterFacts) -> Finding | None:
@@ -290,8 +299,7 @@ def _further_masters(it: ClusterFacts) -> Finding | None:
         else:
             after = "replacing a master needs a majority of ready masters"
         message = f"{', '.join(map(it.name_of, silent))} does not answer; {after}"
-        if_lost = _command_for_lost_master(it, decision, silent[0])
-        remedy = Remedy("restart it; if it is permanently lost: ", if_lost) if if_lost else "restart it"
+        remedy = Remedy("restart it", _advice_for_lost_master(it, decision, silent[0]))
         return Finding("further masters", Severity.WRONG, message, remedy, kind=_MASTERS_OFFLINE)
     if len(listed) < decision.masters:
         message = f"{len(listed)} of {decision.masters} additional masters are assigned"
@@ -367,7 +375,8 @@ def _held(it: ClusterFacts) -> Finding | None:
         return None
     if served == decision.cluster_id and not it.actions.is_held:  # a current master waits for something else
         return None
-    remedy = Command(f"kairos cluster adopt {decision.cluster_id}")
+    adopt = Command(f"kairos cluster adopt {decision.cluster_id}")
+    remedy = Remedy("first save what you need, because the workloads on this machine stop: ", adopt)
     if it.view.me in forgotten_masters.unverified(it.view, decision):
         remedy = Command(f"kairos cluster confirm {it.view.me.short}")
     return Finding("this disk", Severity.WRONG, it.actions.message, remedy, kind=_OLD_CONTROL_PLANE)

@@ -28,7 +28,7 @@ GUESSABLE_IDENTITY = Finding(
     Remedy(
         "if it is the only master, first run: ",
         Command("kairos cluster move-master NODE"),
-        ". Then give it a new key. On this machine: ",
+        ". Then move its volumes away, and give it a new key. This erases its Kubernetes data. On this machine: ",
         Command("kairos leave"),
         ", then ",
         Command("kairos join"),

@@ -9,7 +9,10 @@ from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity
 
-REMEDY = Remedy("on the copy: ", Command("kairos uninstall --purge && kairos install"))
+REMEDY = Remedy(
+    "switch the copy off. To use it as a new machine, erase its identity and its Kubernetes data; on the copy: ",
+    Command("kairos uninstall --purge && kairos install"),
+)
 
 _SHOWN = 4
 """Maximum number of nodes that a message lists."""

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
+from kairos_app.health.lost_machines import remove_if_lost
 from kairos_app.health.rival_clusters import ONE_CLUSTER
 from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
@@ -234,7 +235,7 @@ def _if_gone(it: Situation) -> str:
     is_expired_worker = peer in it.expired and peer not in it.masters
     if others or not (is_expired_worker or it.view.reports.get(peer, Report()).role == Role.WORKER):
         return ""
-    return Remedy("; if it is permanently lost: ", Command(f"kairos node remove {it.unique_name_of(peer)}"))
+    return remove_if_lost(it.unique_name_of(peer))
 
 
 def _progress(it: Situation) -> Finding:

@@ -38,7 +38,10 @@ CATCH_UP = 20.0
 needs this time to learn whether its own cluster was restored or replaced."""
 
 WAITING = "restoring the cluster's data from a backup. If this never ends, run again: kairos restore"
-NO_DATA = "this master does not have the cluster's data, and will not start an empty cluster. Run: kairos restore"
+NO_DATA = (
+    "this master does not have the cluster's data, and will not start an empty cluster. Check that its disk is "
+    "mounted. If the data is lost, go back to a backup, without the changes since then: kairos restore"
+)
 AWAITS_RESTORE = (
     "Kubernetes starts with the old cluster's token, because its objects are in an external database. Run: "
     "kairos restore DESTINATION"
@@ -158,7 +161,10 @@ def _current_masters(view: View, decision: Decision) -> list[PeerId]:
         node = view.nodes.get(peer)
         if peer in view.alive and node and (node.serves, node.origin) == (decision.cluster_id, decision.origin):
             return [peer, *(other for other in listed if other != peer)]
-    raise ControlError("no master with the cluster's data is online. Start one, or run: kairos restore")
+    raise ControlError(
+        "no master with the cluster's data is online. Start one. If all are lost, go back to a backup, without the "
+        "changes since then: kairos restore"
+    )
 
 
 def _check_can_be_master(view: View, decision: Decision, peer: PeerId) -> None:

@@ -217,7 +217,8 @@ def _fence(base: Actions, view: View, rival: Decision) -> Actions:
         publish.append(Publication(buckets.CLUSTERS, f"{ours}/{view.me}", None))
     message = (
         "fenced off: another cluster takes precedence. Kubernetes keeps running here. To compare the two, or to keep "
-        f"this one: kairos doctor. To give it up: kairos cluster adopt {shlex.quote(rival.cluster_id)}"
+        f"this one: kairos doctor. To give it up, which stops its workloads: "
+        f"kairos cluster adopt {shlex.quote(rival.cluster_id)}"
     )
     return replace(base, publish=tuple(publish), share={}, fenced_by=rival, phase=Phase.FENCED, message=message)
 
@@ -443,7 +444,7 @@ def _why_no_role(view: View, decision: Decision) -> str:
         if others:
             advice = "Let it come back as a new node: kairos leave, then kairos join"
         else:
-            advice = "Restore a backup: kairos restore. Or give the cluster up: kairos cluster new-generation"
+            advice = "Put the old disk back, or go back to a backup, without the changes since then: kairos restore"
         return (
             f"this machine initialised cluster {decision.cluster_id}, but its disk was replaced since; it will not "
             f"initialise a second one. {advice}"

@@ -164,7 +164,7 @@ def _recovery_message(view: View, rules: Rules) -> str:
     if is_stranded(view, rules):
         return (
             "this machine's election state was lost with its disk, and there are too few other voters to "
-            "recover it: add a machine, or begin a new election: kairos cluster new-generation"
+            "recover it: add a machine, or abandon any elected cluster: kairos cluster new-generation"
         )
     return (
         "this machine's election state was lost with its disk, so it does not vote until "

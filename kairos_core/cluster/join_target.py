@@ -19,8 +19,10 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
         masters = {view.me}  # all other masters leave or have left, and the datastore is on this disk
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     first = view.nodes.get(decision.init)
-    name = first.name if first else decision.init.short
-    awaited = f"the first master, {name}," if decision.init in masters else "a master"
+    name = first.name if first else "the first master"  # the ledger forgets its name after a day
+    awaited = f"the first master, {name}," if first else name
+    if decision.init not in masters:
+        awaited = "a master"
     if not servers:
         return None, f"waiting until {awaited} is up"
     token = local.join_token.text if local.join_token else None

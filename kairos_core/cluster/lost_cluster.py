@@ -14,11 +14,11 @@ def check_is_lost(view: View, decision: Decision | None) -> None:
     if decision is None:
         raise ControlError(
             f"the master election of cluster generation {view.generation} has not finished, so there is no cluster to "
-            "replace. To see why, run: kairos doctor. If the election can never finish, use --force"
+            "replace. To see why, run: kairos doctor. If the election can never finish, abandon it with --force"
         )
     if forgotten_masters.are_forgotten(view, decision):
         repair = forgotten_masters.advice(forgotten_masters.unverified(view, decision)[0])
-        raise ControlError(f"{repair}. To abandon the cluster instead, use --force")
+        raise ControlError(f"{repair}. To abandon the cluster with all its objects instead, use --force")
     ready = ready_masters(view, decision)
     if ready:
         names = ", ".join(view.nodes[peer].name or peer.short for peer in ready if peer in view.nodes)

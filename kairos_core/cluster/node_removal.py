@@ -122,7 +122,7 @@ def leave_status_message(view: View, decision: Decision | None, durable: Durable
     if not _removers(view, decision):
         return (
             "cannot leave yet: no other master is ready to remove this node from the cluster. Start one, or "
-            "leave immediately: kairos leave --force"
+            "leave without a drain, which stops its pods at once: kairos leave --force"
         )
     failures = [status.message for status in statuses_of(view, decision, view.me) if status.message]
     step = "waiting for a master's confirmation" if stopped else "a master is removing this node from the cluster"

@@ -25,7 +25,7 @@ def why_needed(it: Situation, peer: PeerId, *, has_etcd: bool, at_once: bool = F
         advice = (
             "First move the control plane: kairos cluster move-master NODE"
             if peer in view.alive
-            else "First restore a backup on another machine: kairos restore"
+            else "Start it. If it is lost, restore a backup on another machine, without later changes: kairos restore"
         )
         return f"{name} is the only master, so its removal would end the cluster. {advice}"
     if obstacle is Obstacle.OTHERS_LEAVE:
@@ -34,9 +34,9 @@ def why_needed(it: Situation, peer: PeerId, *, has_etcd: bool, at_once: bool = F
         return f"etcd would have no quorum if the master {name} stopped now. First remove it: kairos node remove {name}"
     problem = "etcd would have no quorum" if obstacle is Obstacle.NO_QUORUM else "no other master is ready"
     unready = it.names_of(it.masters - {peer, *roles.ready_masters(view, decision)} or {peer})
-    advice = (
-        "remove the lost master first" if master_replacement.can_remove_lost(view, decision) else "run: kairos restore"
-    )
+    advice = "remove the lost master first"
+    if not master_replacement.can_remove_lost(view, decision):
+        advice = "restore the cluster, which can lose recent changes: kairos restore"
     return (
         f"the master {name} cannot be removed, because {problem}. Not ready: {unready}. Wait until all masters are "
         f"ready. If a master is permanently lost, {advice}"

@@ -25,7 +25,8 @@ def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
         return None
     if me in holder.book.revoked:
         remedy = Remedy(
-            "to use it again, stop the agent and remove its identity: ", Command("kairos uninstall --purge")
+            "to use it again, stop the agent, and erase its identity and its Kubernetes data: ",
+            Command("kairos uninstall --purge"),
         )
         return Finding(DOOR, Severity.WRONG, "the administrator has revoked this machine", remedy, code="revoked")
     why = "its network requires approval" if holder.needs_approval else "the network's secret was rotated without it"

@@ -238,7 +238,7 @@ class Kubectl:
             raise EngineError(f"waiting for the pod {key_of(pod)} to stop; its grace period ends at {end}")
         advice = "Repeat with --ignore-budgets" if failure.is_budget else "Fix that"
         raise EngineError(
-            f"{node.name} cannot be drained: {failure.reason}. {advice}, or on that machine: kairos leave --force"
+            f"{node.name} cannot be drained: {failure.reason}. {advice}, or kill pods there: kairos leave --force"
         )
 
     async def _stopping_pod(self, node: ClusterNode) -> Object | None:

@@ -55,7 +55,7 @@ class RouteFilter:
     def underlay_addresses(self) -> list[tuple[int, int, str]]:
         """The peers' addresses outside the VPN, as (IP version, number, description), sorted for a binary search."""
         return sorted(
-            (at.version, int(at), f"{at}, the underlay address of {peer}") for at, peer in self.underlay.items()
+            (at.version, int(at), f"{at}, the underlay address of {peer.short}") for at, peer in self.underlay.items()
         )
 
 

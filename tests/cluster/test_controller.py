@@ -91,6 +91,8 @@ def test_a_worker_reports_that_it_waits_for_the_master_and_then_for_the_join_tok
     alone = reconcile(view(B), spec(), local(DECISION), MOMENT)
     assert (alone.phase, alone.plan) == ("waiting", None)
     assert "first master, n0, is up" in alone.message
+    expired = replace(view(B), nodes={peer: each for peer, each in view(B).nodes.items() if peer != A})
+    assert reconcile(expired, spec(), local(DECISION), MOMENT).message == "waiting until the first master is up"
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)
     without = reconcile(view(B, servers=servers), spec(), local(DECISION), MOMENT)
     assert "join token" in without.message

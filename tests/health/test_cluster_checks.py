@@ -182,7 +182,7 @@ def test_doctor_reports_configuration_advice_only_as_a_note() -> None:
 def test_doctor_suggests_the_adopt_command_for_a_disk_with_old_control_plane_data() -> None:
     durable = DurableState("1", runs="kairos-0", serves=True)
     it = replace(HEALTHY, actions=replace(HEALTHY.actions, local=LocalState(durable), phase="waiting", message="held"))
-    assert findings(it)["this disk"].remedy == "kairos cluster adopt kairos-1"
+    assert findings(it)["this disk"].remedy.endswith("on this machine stop: kairos cluster adopt kairos-1")
 
 
 def test_the_clock_is_reported_as_ok_only_after_a_comparison() -> None:

@@ -16,7 +16,8 @@ def test_two_live_machines_with_one_identity_are_reported() -> None:
     [found] = examine_copies(View(ME, nodes=nodes, alive=frozenset({ME, TWICE})))
     assert found.verdict is Severity.WRONG
     assert found.message.startswith(f"node-1 (192.0.2.1) and node-2 (192.0.2.2) have the same identity ({TWICE.short})")
-    assert found.remedy == "on the copy: kairos uninstall --purge && kairos install"
+    assert found.remedy.startswith("switch the copy off. ")
+    assert found.remedy.endswith("its Kubernetes data; on the copy: kairos uninstall --purge && kairos install")
 
 
 def addressed(**reported: str) -> View:

@@ -156,7 +156,7 @@ async def test_a_blocked_drain_reports_the_obstacle_and_the_fix(program: FakeKub
         await program.answers(errors=BUDGET, code=1).drain(ClusterNode("a"))
     assert str(caught.value) == (
         'a cannot be drained: evicting pods/"web-1" -n "shop": Cannot evict pod as it would violate the pod\'s '
-        "disruption budget. Repeat with --ignore-budgets, or on that machine: kairos leave --force"
+        "disruption budget. Repeat with --ignore-budgets, or kill pods there: kairos leave --force"
     )
 
 

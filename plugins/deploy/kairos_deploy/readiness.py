@@ -194,7 +194,7 @@ def _obstacle(machine: Machine, bridge: Bridge) -> tuple[str, float, str]:
         elif status.lost_masters:
             cause = f"the cluster needs its master {', '.join(status.lost_masters)}. Start it. If it is lost,"
         advice = (
-            f"{cause} run `{bridge.shell_command(restore)}`; or, for an empty cluster, "
+            f"{cause} run `{bridge.shell_command(restore)}`, which can lose recent changes; or, for an empty cluster, "
             f"`{bridge.shell_command('cluster new-generation')}`. Then run this command again."
         )
         if status.name in status.lost_masters:  # the name is further evidence

@@ -47,7 +47,8 @@ def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
         )
     if launch.is_first and plan.rejoin is None:
         raise EngineError(
-            f"this master lost its data in {data} and sees no other master. Start one, or restore a backup: "
+            f"this master lost its data in {data} and sees no other master. Start one, or go back to a "
+            "backup, without later changes: "
             f"kairos restore. To start an empty cluster instead, delete {TOKENS}"
         )
     if argument_value(launch.arguments, "token-file") is None:

@@ -71,7 +71,8 @@ def next_action(plan: NodePlan, secrets: JoinSecrets, record: Membership | None,
     if secrets.ca_hash or (known is not None and known.ca_hash):
         raise EngineError(
             f"this master has lost its etcd data in {found.etcd_directory}, and no other master is up. It will not "
-            "create a second cluster. Start another master, or run: kairos restore"
+            "create a second cluster. Start another master. To lose the changes since the last backup, run: "
+            "kairos restore"
         )
     return Action.INIT
 

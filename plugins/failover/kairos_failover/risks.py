@@ -164,7 +164,10 @@ def _of_masters(cluster: Cluster) -> Iterator[Risk]:
     needed = 1 if cluster.has_external_datastore else len(cluster.masters) // 2 + 1
     if not up or len(up) > needed:
         return
-    remedy = Remedy("after the loss, if it does not return: ", Command("kairos restore"))
+    remedy = Remedy(
+        "after the loss, restart it. A restore can lose recent changes, so only if it does not return: ",
+        Command("kairos restore"),
+    )
     if cluster.has_external_datastore and len(cluster.masters) > 1:
         remedy = Remedy("keep a second master online. See: ", Command("kairos status"))
     if len(cluster.masters) == 1:
@@ -249,7 +252,10 @@ def _advice_for_volume(volume: Volume) -> str:
     restore = Command(f"kairos volume restore {volume.claim}")
     match volume.backup:
         case Backup.KEPT:
-            return Remedy("to bring it back after the loss: ", restore)
+            return Remedy(
+                "after the loss, restart the machine. If it is lost, go back to a backup, without later writes: ",
+                restore,
+            )
         case Backup.DOUBTFUL:
             return Remedy(
                 "check now that it has a backup: ", Command("kairos volume list"), ". After the loss: ", restore

@@ -108,7 +108,8 @@ def _offline(machine: Machine, summary: Mapping[str, Any]) -> Problem:
     """Describe a lost machine with the health summary, which knows the effect of all losses together."""
     if machine.is_in_summary and summary["code"] == "machines-offline":
         return _of_machine(machine, _OFFLINE, summary["message"], summary["remedy"])
-    remedy = Remedy(_CHECK_POWER, "; if it is permanently lost: ", Command(f"kairos node remove {machine.peer[-8:]}"))
+    if_lost = "; a removal gives up its local volumes, so only if it is permanently lost: "
+    remedy = Remedy(_CHECK_POWER, if_lost, Command(f"kairos node remove {machine.peer[-8:]}"))
     return _of_machine(machine, _OFFLINE, f"{machine.name} does not answer", remedy)
 
 

@@ -105,7 +105,7 @@ async def test_all_nodes_report_two_machines_with_the_same_identity(lab: Lab) ->
     )
     answer = await machines[2].run("kairos", "doctor", check=False)
     assert "WRONG  identity: node-" in answer.stdout
-    assert "-> on the copy: kairos uninstall --purge && kairos install" in answer.stdout
+    assert "on the copy: kairos uninstall --purge && kairos install" in answer.stdout
 
 
 async def test_the_plan_doctor_and_status_commands_report_conflicting_networks(lab: Lab) -> None:

@@ -40,7 +40,7 @@ $("more-backups").addEventListener("click", () => {
 });
 $("do-restore").addEventListener("click", () => perform({
   name: "restore", title: "Restore the cluster", label: "Restore the cluster", command: "kairos restore", isDangerous: true,
-  effect: "Do this only if the master is permanently lost. If it returns by itself, the cluster continues and nothing is lost.",
+  effect: "First try to start the master: the cluster then continues, and nothing is lost. A restore can lose recent changes, so do this only if the master is permanently lost.",
 }));
 $("do-backup").addEventListener("click", () => perform({
   name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onSuccess: () => refresh(true),

@@ -74,7 +74,7 @@ export const openReplace = ({ label, peer, successor }) => perform({
 export function openRemove({ label, peer, alive }) {
   const title = `Remove ${label}`, effect = alive
     ? "A master drains the machine. Then Kubernetes and its data are deleted from the machine. To add it again, run “kairos join” on it."
-    : "The machine is offline. It is removed from Kubernetes and from the network.";
+    : "The machine is offline. If it is only off, switch it on instead. A removal from Kubernetes and the network gives up its local volumes.";
   perform({
     name: "remove-machine", values: { node: peer }, title, effect, label: "Remove the machine", isDangerous: true,
     command: shellCommand("kairos", "node", "remove", peer),

@@ -262,7 +262,8 @@ def _layers(signer: Signer, target: Mapping[str, Any]) -> list[Layer]:
         return open_layers(signer, target)[0]
     except FleetError as error:
         raise FleetError(
-            f"cannot read the settings applied so far: {error}. To replace them all, run: kairos apply --reset [FILE]"
+            f"cannot read the settings applied so far: {error}. To replace them all, "
+            "and lose those that FILE lacks, run: kairos apply --reset [FILE]"
         ) from None
 
 

@@ -39,7 +39,11 @@ def list_outside(place: Destination, *, as_json: bool) -> None:
             click.echo(NO_OBJECTS)
         click.echo(_table(each["backups"], "kubernetes"))
         click.echo(_table(each["volumes"], "claim") if each["volumes"] else "This copy has no volumes.\n")
-    click.echo("To go back to a backup and the volumes of its time: kairos restore DESTINATION --backup ID", err=True)
+    click.echo(
+        "To go back to a backup and the volumes of its time, without later changes: "
+        "kairos restore DESTINATION --backup ID",
+        err=True,
+    )
 
 
 async def _describe(copies: Copies) -> list[Row]:

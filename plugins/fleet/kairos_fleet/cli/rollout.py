@@ -163,8 +163,8 @@ def _require_only_workers(client: RolloutClient, order: Order, summary: Summary,
     if waiting := [name for name in masters if name not in done]:
         options = " ".join(f"--skip {name}" for name in (absent, *waiting))
         raise FleetError(
-            f"nothing was changed, because no other master may change while {absent} is offline. To change only the "
-            f"workers: kairos rollout resume {order.kind} {options}"
+            f"nothing was changed, because no other master may change while {absent} is offline. Start it. To change "
+            f"only the workers: kairos rollout resume {order.kind} {options}"
         )
 
 

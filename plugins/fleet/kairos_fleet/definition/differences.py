@@ -148,7 +148,10 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
     if report.settings_problem and report.settings == definition.settings.get("sha256", ""):
         yield Difference(peer, SETTINGS, report.settings_problem)
     if report.uid not in ("", definition.uid):
-        remedy = Remedy("undo the change to its datastore, or restore a backup from: ", Command("kairos backup list"))
+        remedy = Remedy(
+            "undo the change to its datastore, or restore a backup, without the changes since then. See: ",
+            Command("kairos backup list"),
+        )
         yield Difference(peer, DATA, "the API server has the data of another cluster", remedy)
     if definition.shared is not None and report.shared is not None:
         for name in sorted({*definition.shared, *report.shared}):

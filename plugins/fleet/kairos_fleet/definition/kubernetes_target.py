@@ -101,7 +101,10 @@ def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> st
     if own is None or wanted is None:
         return "its version of Kubernetes is unknown. Wait until it is ready: kairos status"
     if wanted < own:
-        return f"it has {installed}, and a master cannot go back to 1.{wanted}. Instead, run: kairos rollout undo"
+        return (
+            f"it has {installed}, and a master cannot go back to 1.{wanted} with its data. To restore the backup from "
+            "before the upgrade, and lose all later changes: kairos rollout undo"
+        )
     if wanted > own + 1:
         return f"it has {installed}, and a master must not skip a minor version. Upgrade to 1.{own + 1} first"
     return minor_upgrade_problem if wanted > own else ""
@@ -121,7 +124,8 @@ def cluster_problems(machines: Sequence[Machine], version: str) -> list[str]:
         elif own is not None and wanted - own > MAX_KUBELET_LAG:
             problem = (
                 f"it has {each.kubernetes}, which would be more than {MAX_KUBELET_LAG} minor versions behind the "
-                "masters. Upgrade it to their current version first, or remove it: kairos revoke"
+                "masters. Upgrade it to their current version first, or give it up with its local volumes: kairos node "
+                "remove"
             )
         problems += [f"{each.name}: {problem}"] if problem else []
     return problems

@@ -111,7 +111,8 @@ class KubernetesUpgrade(Action):
             raise FleetError("the machine has no earlier version of Kubernetes to return to")
         if self._is_master() and minor_of(before) != minor_of(target.version):
             raise FleetError(
-                f"cannot downgrade a master to {before}. To restore the backup from before: kairos rollout undo"
+                f"cannot downgrade a master to {before}. To restore the backup from before, and lose later "
+                "changes: kairos rollout undo"
             )
         # The old binaries come first: without a working kubelet, kubeadm cannot change the control plane.
         if await self._change(order, before, migrates=False):

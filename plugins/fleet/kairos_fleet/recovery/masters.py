@@ -24,7 +24,10 @@ def move(session: Session, target: Machine, place: str | None, *, yes: bool) -> 
     cluster = session.cluster
     masters = cluster.survivors if cluster.is_paused else cluster.ready_masters
     if not masters:
-        raise ControlError("the master is not ready, so it cannot hand over its data. If it is lost: kairos restore")
+        raise ControlError(
+            "the master is not ready, so it cannot hand over its data. Start it, or see: kairos doctor. A restore "
+            "loses the changes since its backup. If the master is lost: kairos restore"
+        )
     session.check(restore=target.peer, origin=PROBE)
     objects = "No write is lost"
     if cluster.has_external_datastore:

@@ -251,7 +251,8 @@ def _require_lost_holders(cluster: Cluster, target: Machine, newest: Record, old
     if names := [each.name for each in cluster.machines if each.peer in holders and not each.alive]:
         raise ControlError(
             f"nothing was changed, because the newest backup, {newest.id}, is only on offline machines: "
-            f"{clean(', '.join(names), 500)}. Start one, if you can. For the older backup: kairos restore {older}"
+            f"{clean(', '.join(names), 500)}. Start one, if you can. To lose more changes with the older backup: "
+            f"kairos restore {older}"
         )
 
 

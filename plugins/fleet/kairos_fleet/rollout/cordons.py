@@ -88,8 +88,8 @@ async def nodes_to_drain(host: JobHost, view: View, drainer: Drainer, machines: 
         if peer not in names or (names[peer] in of_masters and peer not in view.masters):
             problem = "the node name of a master" if peer in names else "no valid node name"
             raise FleetError(
-                f"cannot drain {view.name(peer)}, because that machine reports {problem}. To continue without the "
-                f"machine: kairos rollout resume --skip {peer.short}"
+                f"cannot drain {view.name(peer)}, because that machine reports {problem}. Check it with kairos "
+                f"doctor. To continue, and leave it unchanged: kairos rollout resume --skip {peer.short}"
             )
     if not machines:
         return []

@@ -163,7 +163,9 @@ def remove(names: tuple[str, ...], force: bool, api: str | None, yes: bool = Fal
     if not force and (objections := _objections(tags, images)):
         say(*objections)
         if yes or not confirm("Remove anyway? Pods then cannot start on a node that lacks the image"):
-            raise ControlError("nothing was removed. To remove it although pods may need it, add --force")
+            raise ControlError(
+                "nothing was removed. Update its users first. To remove it although pods may need it, add --force"
+            )
     tags.remove(images)
     for name, each in chosen.items():
         for label in dict.fromkeys(f"{image.name}@{image.id}" if "@" in name else image.name for image in each):
