@@ -69,6 +69,9 @@ _UNITS = ("etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/sys
 _RUNNING = ("running", "start", "start-pre", "start-post", "reload", "stop", "stop-sigterm")
 """Values of SubState. A unit that is being stopped has not crashed: this is also the first half of a restart."""
 
+_RESTARTING = ("auto-restart", "auto-restart-queued")
+"""Values of SubState between a crash and the next start. From systemd 254 on, the second means a queued start."""
+
 _PROPERTIES = "ActiveState,SubState,UnitFileState,MainPID,Job,NRestarts,ExecMainCode,ExecMainStatus"
 
 _INVOCATIONS = "/run/systemd/units"
@@ -211,7 +214,7 @@ class Systemd(Supervisor):
         _, output = await unit.command("show", "-p", _PROPERTIES).run()
         found = dict(line.split("=", 1) for line in output.splitlines() if "=" in line)
         process = process_identity(found.get("MainPID", ""))
-        if found.get("SubState") == "auto-restart":  # the next start erases the status of this exit
+        if found.get("SubState") in _RESTARTING:  # the next start erases the status of this exit
             # systemd counts the exit when it queues the job. Source: service_enter_restart in its src/core/service.c.
             count = _restarts(found) if found.get("Job") else _restarts(found) + 1
             self._last_exits[service] = Exits(count, _exit_status(found))

@@ -128,9 +128,10 @@ async def test_systemd_keeps_the_status_of_an_exit_only_for_the_restart_that_fol
         assert await systemd.exits("example") == Exits(count, status)
 
 
-async def test_an_exit_keeps_its_status_if_systemd_is_asked_while_the_restart_is_queued(tmp_path, answer):
+@pytest.mark.parametrize("queued", ["auto-restart", "auto-restart-queued"])
+async def test_an_exit_keeps_its_status_if_systemd_is_asked_while_the_restart_is_queued(tmp_path, answer, queued):
     systemd = Systemd(tmp_path)
-    answer(unit("activating", "auto-restart") + " NRestarts=1 Job=70 ExecMainCode=2 ExecMainStatus=9")
+    answer(unit("activating", queued) + " NRestarts=1 Job=70 ExecMainCode=2 ExecMainStatus=9")
     assert not await systemd.is_running("example")
     answer(unit("active", "running") + " NRestarts=1 ExecMainCode=0 ExecMainStatus=0")
     assert await systemd.exits("example") == Exits(1, -9)
