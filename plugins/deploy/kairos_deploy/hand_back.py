@@ -29,6 +29,11 @@ _REFUSED = "nothing was changed, because Kairos cannot hand back:"
 _UNFINISHED = "the hand-back is not finished. Run kairos deploy --hand-back again, because it has failed on:"
 _NOT_READY = "Kairos is removed from all machines, but k3s is not ready on:"
 
+_OLDER_AGENT = (
+    "warning: its older Kairos may fix the node's address, and move all flags into zz-from-kairos.yaml. k3s' installer "
+    "must then get no flags. To avoid that, first run: kairos upgrade agent"
+)
+
 _PLAN = """\
 Kairos leaves a plain k3s on {hosts}. Objects, volumes and containers stay.
 It removes itself from these machines, and its own objects from the cluster. This permanently deletes:
@@ -50,8 +55,7 @@ class HandBack:
         errors = await log_in_to_all(self._machines)
         errors |= await on_each([machine for machine in self._machines if machine not in errors], _check)
         raise_for(errors, _REFUSED)
-        self._check_all_are_named()
-        await self._check_without_agents()
+        await check_all_are_named(self._machines)
         if busy := [title for machine in self._machines for title in machine.status.activities]:
             raise DeployError(
                 f"nothing was changed, because this work would stop halfway: {printable(busy[0][:MAX_LINE])}. Wait for "
@@ -67,32 +71,43 @@ class HandBack:
         await _hand_back(self._machines, config if is_ours else None, is_undo=False)
         click.echo("Kairos has left the cluster. Its kubeconfig is /etc/rancher/k3s/k3s.yaml on each server.")
 
-    def _check_all_are_named(self) -> None:
-        """An agent that stayed would go on acting on the cluster, and would take the others for lost."""
-        if len({name for machine in self._machines for name in machine.facts.all("election")}) > 1:
-            raise DeployError("nothing was changed, because these machines belong to different clusters.")
-        members = dict(member for machine in self._machines for member in machine.status.members)
-        answering = {machine.status.peer for machine in self._machines}
-        silent = sum(1 for machine in self._machines if _has_kairos(machine) and not machine.status.peer)
-        others = sorted(name for peer, name in members.items() if peer not in answering)
-        if len(others) > silent:
-            raise DeployError(
-                f"nothing was changed, because the cluster also has {printable(', '.join(others))[:MAX_LINE]}. Name "
-                "all its machines. If one no longer exists, first remove it: kairos node remove NAME"
-            )
 
-    async def _check_without_agents(self) -> None:
-        """Ask Kubernetes for the machines if no agent can name them, unless an earlier run has stopped the agents."""
-        installed = [machine for machine in self._machines if _has_kairos(machine)]
-        if not installed or any(machine.status.peer or not machine.facts.has("service") for machine in installed):
-            return
-        for machine in installed:
-            count = Facts(await machine.ssh.step("count_nodes")).get("nodes")
-            if not count.isdecimal():
-                continue
-            if int(count) > len(self._machines):
-                raise DeployError(f"nothing was changed, because the cluster has {int(count)} Nodes. Name all of them.")
-            return
+async def check_all_are_named(machines: Sequence[Machine]) -> None:
+    """Raise DeployError unless the agents or Kubernetes show that the cluster has no other machine.
+
+    An agent that stayed would go on acting on the cluster, and would take the others for lost.
+    """
+    if len({name for machine in machines for name in machine.facts.all("election")}) > 1:
+        raise DeployError("nothing was changed, because these machines belong to different clusters.")
+    installed = [machine for machine in machines if _has_kairos(machine)]
+    answering = {machine.status.peer for machine in installed} - {""}
+    if not answering:
+        await _check_without_agents(machines, installed)
+        return
+    members = dict(member for machine in installed for member in machine.status.members)
+    silent = [machine for machine in installed if not machine.status.peer and _is_member(machine)]
+    others = sorted(name for peer, name in members.items() if peer not in answering)
+    if len(others) > len(silent):
+        raise DeployError(
+            f"nothing was changed, because the cluster also has {printable(', '.join(others))[:MAX_LINE]}. Name "
+            "all its machines. If one no longer exists, first remove it: kairos node remove NAME"
+        )
+
+
+async def _check_without_agents(machines: Sequence[Machine], installed: Sequence[Machine]) -> None:
+    """Ask Kubernetes for the number of machines. Raises DeployError."""
+    for machine in installed:
+        count = Facts(await machine.ssh.step("count_nodes")).get("nodes")
+        if not count.isdecimal():
+            continue
+        if int(count) > len(machines):
+            raise DeployError(
+                f"nothing was changed, because the cluster has {int(count)} Nodes. Name all of them. If one no longer "
+                "exists, first run on a server as root: k3s kubectl delete node NAME"
+            )
+        return
+    # An interrupted run has removed the services, and may have left k3s stopped.
+    if any(machine.facts.has("service") for machine in installed):
         raise DeployError(
             "nothing was changed, because neither an agent nor a k3s server says whether the cluster has more "
             "machines. Name a server too, or start an agent. If these are all, run on each as root: kairos uninstall"
@@ -117,8 +132,10 @@ async def _check(machine: Machine) -> None:
     await machine.inspect()
     if machine.facts.has("kairos-os"):
         raise DeployError("it runs the Kairos OS, which installs Kairos again at each boot")
-    if _has_kairos(machine):
-        await machine.ssh.step("check_hand_back")
+    if not _has_kairos(machine):
+        return
+    if not Facts(await machine.ssh.step("check_hand_back")).get("result"):  # Kairos 0.7.0 prints nothing
+        machine.say(_OLDER_AGENT)
 
 
 async def _hand_back(machines: Sequence[Machine], config: ConfigFile | None, *, is_undo: bool) -> None:
@@ -188,6 +205,10 @@ def _log_command(machine: Machine) -> str:
 
 def _has_kairos(machine: Machine) -> bool:
     return machine.facts.has("kairos")
+
+
+def _is_member(machine: Machine) -> bool:
+    return bool(machine.facts.all("election")) and not machine.facts.has("left")
 
 
 def _has_network(machine: Machine, config: ConfigFile) -> bool:

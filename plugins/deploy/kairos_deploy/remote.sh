@@ -202,7 +202,7 @@ check_hand_back() {
     if ! installed_kairos k3s adoption --help >/dev/null 2>&1; then
         fail "its Kairos is too old for this, or lacks the plugin for k3s. First run: kairos upgrade agent"
     fi
-    installed_kairos k3s adoption check-hand-back
+    k3s_adoption check-hand-back
 }
 
 # count_nodes: says nothing on a worker, or while the API server is down.

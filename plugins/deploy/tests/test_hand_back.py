@@ -1,0 +1,59 @@
+"""`kairos deploy --hand-back` takes only a whole cluster, also if its agents do not answer."""
+
+from types import SimpleNamespace
+
+import pytest
+from kairos_deploy.facts import Facts
+from kairos_deploy.hand_back import check_all_are_named
+from kairos_deploy.machine import AgentStatus, Machine
+from kairos_deploy.processes import DeployError
+
+ELECTION = ("election", "0a1b2c3d-default.json")
+STOPPED = [("has", "kairos"), ELECTION]
+MEMBER = [*STOPPED, ("has", "service")]
+
+
+def machine(report, *, peer="", nodes=None):
+    """Return a machine of a cluster with the members a and b. Only a server that runs counts `nodes`."""
+
+    async def step(name):
+        assert name == "count_nodes"
+        return [] if nodes is None else [("nodes", str(nodes))]
+
+    found = Machine(SimpleNamespace(destination="host", step=step), 4)
+    found.facts = Facts(report)
+    if peer:
+        found.status = AgentStatus(peer, members=(("a", "a"), ("b", "b")))
+    return found
+
+
+@pytest.mark.parametrize(
+    ("machines", "reason"),
+    [
+        ([machine(MEMBER, peer="a")], "also has b"),
+        ([machine(MEMBER, peer="a"), machine([("has", "kairos")])], "also has b"),
+        ([machine(MEMBER, peer="a"), machine([*STOPPED, ("has", "left")])], "also has b"),
+        ([machine(MEMBER, nodes=2)], "has 2 Nodes"),
+        ([machine(STOPPED, nodes=2)], "has 2 Nodes"),
+        ([machine(STOPPED), machine(MEMBER, nodes=3)], "has 3 Nodes"),
+        ([machine(STOPPED), machine(MEMBER)], "neither an agent nor a k3s server"),
+    ],
+)
+async def test_a_list_that_may_lack_a_machine_is_refused(machines, reason):
+    with pytest.raises(DeployError, match=reason):
+        await check_all_are_named(machines)
+
+
+@pytest.mark.parametrize(
+    "machines",
+    [
+        [machine(MEMBER, peer="a"), machine(MEMBER, peer="b")],
+        [machine(MEMBER, peer="a"), machine(STOPPED)],
+        [machine(MEMBER), machine(MEMBER, nodes=2)],
+        [machine([]), machine(STOPPED, nodes=2)],
+        [machine(STOPPED), machine(STOPPED)],
+        [machine([])],
+    ],
+)
+async def test_the_whole_list_is_accepted_also_after_an_interrupted_run(machines):
+    assert await check_all_are_named(machines) is None
