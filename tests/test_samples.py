@@ -21,6 +21,7 @@ IN_VIRTUAL_TIME = (
     "docs/how-to/lost-master.md",
 )
 IN_SYSTEM_TESTS = {
+    "docs/how-to/adopt-k3s.md": "tests/system/deploy/test_adoption.py",
     "docs/how-to/deploy.md": "tests/system/deploy/test_deploy.py",
     "docs/how-to/test-a-cluster.md": "tests/system/kubernetes/test_kubernetes_smoke.py",
 }

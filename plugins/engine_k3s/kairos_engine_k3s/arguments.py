@@ -31,16 +31,15 @@ SWITCHES = _words(
 
 ADDING = _words(
     """
-    airgap-extra-registry disable etcd-arg kube-apiserver-arg kube-cloud-controller-arg
+    airgap-extra-registry disable etcd-arg helm-controller-arg kube-apiserver-arg kube-cloud-controller-arg
     kube-cloud-controller-manager-arg kube-controller-arg kube-controller-manager-arg kube-proxy-arg
     kube-scheduler-arg kubelet-arg node-external-dns node-internal-dns node-label node-taint tls-san
     """
 )
-"""Repeatable flags, whose values are combined.
+"""Repeatable flags, whose values are combined."""
 
-k3s also treats `--node-ip`, `--node-external-ip`, `--cluster-cidr`, `--service-cidr` and `--cluster-dns` as lists, with
-one address per family. There the user's value must replace ours, or the node would get two of one family.
-"""
+ADDRESS_LISTS = _words("cluster-cidr cluster-dns node-external-ip node-ip service-cidr")
+"""k3s combines these too, but takes only one address per family. So the user's value must replace ours."""
 
 SHORT = MappingProxyType(
     {

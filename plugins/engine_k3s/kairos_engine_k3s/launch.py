@@ -70,6 +70,9 @@ MEMORY = f"{HOME.state}/tokens.json"
 ARGUMENTS = f"{HOME.state}/server-arguments.json"
 """The file that stores a server's arguments, for snapshots in a process that has applied no plan."""
 
+USERS_FLAGS = f"{HOME.state}/users-flags.json"
+"""The file that stores `Launch.users_flags`, if there are any. A hand-back keeps these, but no computed ones."""
+
 VERSION_SETTING = f"{HOME.state}/version-setting"
 """The value of `k3s.install.version` that was last applied. It shows whether the operator has changed the setting."""
 
@@ -89,7 +92,8 @@ class Launch:
     file, including secrets. `endpoint` is the control plane's elastic IP, if any. `of_masters` are the `k3s.args` in a
     worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
     `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
-    k3s reads the `registry_files` when it starts. `mounts` is as in `Service`.
+    k3s reads the `registry_files` when it starts. `mounts` is as in `Service`. `users_flags` are those from
+    the settings, without secrets.
     """
 
     service: str
@@ -106,6 +110,7 @@ class Launch:
     inherited: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
     registry_files: tuple[File, ...] = field(default=(), kw_only=True)
     mounts: str = field(default="", kw_only=True)
+    users_flags: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -297,6 +302,7 @@ def launch_of(
     if given or "K3S_AGENT_TOKEN_FILE" in environment:
         environment.pop(AGENT_TOKEN, None)  # k3s uses the token in the file, so workers must not get ours
     lease = {str(argument) for argument in ours if argument in _LEASE}  # an upgrade must not restart every master
+    users_server = [f"--server={block.env['K3S_URL'].get_secret_value()}"] if "K3S_URL" in block.env else []
     launch = Launch(
         service="k3s" if plan.role.is_master else "k3s-agent",
         arguments=("server" if plan.role.is_master else "agent", *map(str, merged)),
@@ -307,6 +313,7 @@ def launch_of(
         endpoint=plan.attachment.endpoint or "",
         of_masters=() if plan.role.is_master else of_masters,
         replaces_env=block.replace_env,
+        users_flags=(*map(str, theirs), *users_server),
     )
     _check_name(launch)
     _check_join(plan, launch)

@@ -5,6 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_engine_k3s.arguments import (
     ADDING,
+    ADDRESS_LISTS,
     CRITICAL,
     REMOVED,
     SECRET,
@@ -18,8 +19,6 @@ from kairos_engine_k3s.arguments import (
 from kairos_sdk.service.arguments import Argument
 from kairos_testing.k3s.critical import critical_settings
 from kairos_testing.k3s.flags import FLAGS, Options
-
-ONE_PER_FAMILY = {"node-ip", "node-external-ip", "cluster-cidr", "service-cidr", "cluster-dns"}
 
 
 @pytest.mark.parametrize(
@@ -63,7 +62,7 @@ def test_secret_arguments_are_moved_to_environment_variables() -> None:
 def test_the_lists_of_known_flags_match_the_k3s_command_line() -> None:
     flags = FLAGS["server"] | FLAGS["agent"]
     assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES - set(REMOVED)
-    assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING | ONE_PER_FAMILY
+    assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING | ADDRESS_LISTS
     assert {flag.short: name for name, flag in flags.items() if flag.short} == dict(SHORT)
     todays = {name: variable for name, variable in SECRET.items() if name not in REMOVED}
     assert {name: flags[name].variable for name in todays} == todays

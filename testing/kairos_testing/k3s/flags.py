@@ -83,6 +83,7 @@ servicelb-namespace                value   -                           server
 write-kubeconfig,o                 value   K3S_KUBECONFIG_OUTPUT       server
 write-kubeconfig-mode              value   K3S_KUBECONFIG_MODE         server
 write-kubeconfig-group             value   K3S_KUBECONFIG_GROUP        server
+helm-controller-arg                list    -                           server
 helm-job-image                     value   -                           server
 agent-token                        value   K3S_AGENT_TOKEN             server
 agent-token-file                   value   K3S_AGENT_TOKEN_FILE        server

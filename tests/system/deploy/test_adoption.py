@@ -7,11 +7,14 @@ import secrets
 import signal
 
 import pytest
+import yaml
 
 from kairos_testing.kubernetes.kubectl import eventually
+from tests.samples import read_sample, require_sample
 from tests.system.deploy.own_k3s import (
     TOKEN,
     files_of,
+    install_k3s,
     ready_nodes,
     server_and_agent,
     sh,
@@ -22,6 +25,7 @@ from tests.system.deploy.own_k3s import (
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
+PAGE = "docs/how-to/adopt-k3s.md"
 SHOP = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "shop", "namespace": "default"}}
 
 
@@ -70,17 +74,43 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
 
 
 @pytest.mark.thorough
+async def test_after_an_apply_a_worker_returns_to_its_own_unit_with_its_own_server_and_name(site):
+    server = await site.add("server")
+    agent = await site.add("agent")
+    await sh(agent, f"echo {server.ipv4} k3s.example >>/etc/hosts")
+    await install_k3s(server, "server", "--tls-san", "k3s.example", K3S_TOKEN=TOKEN)
+    join = {"K3S_URL": "https://k3s.example:6443", "K3S_TOKEN": TOKEN}
+    await install_k3s(agent, "agent", "--with-node-id", name="k3s-node", **join)
+    await until_ready(server, 2)
+    nodes = await ready_nodes(server)
+    await site.sh("kairos deploy --adopt server agent --yes")
+    await site.sh("echo 'k3s-agent: {args: [--node-label=a=b]}' >change.yaml && kairos apply change.yaml --yes")
+
+    done = await site.sh("kairos deploy --hand-back server agent --yes")
+
+    print(done.stdout)
+    assert done.stdout.count("repeat your first installer command") == 2
+    await sh(agent, "systemctl is-active k3s-node && ! systemctl cat k3s-agent")
+    assert "https://k3s.example:6443" in agent.path("/etc/systemd/system/k3s-node.service.env").read_text()
+    settings = agent.path("/etc/rancher/k3s/config.yaml.d/zz-from-kairos.yaml").read_text()
+    assert yaml.safe_load(settings) == {"node-label+": ["a=b"]}
+    await agent.reboot()
+    await until_ready(server, 2)
+    assert await ready_nodes(server) == nodes
+
+
+@pytest.mark.thorough
 async def test_a_dry_run_and_a_refusal_change_nothing(site):
     machines = await server_and_agent(site)
     files = [await files_of(each) for each in machines]
 
-    planned = await site.sh("kairos deploy --adopt --dry-run server agent")
+    planned = await site.sh(read_sample(PAGE)[0])
     partial = await site.sh("kairos deploy --adopt server --yes", check=False)
     unasked = await site.sh("kairos deploy --adopt server agent", check=False)
     await sh(machines[1], "touch -d 'now + 1 minute' /etc/systemd/system/k3s-node.service.env")
     edited = await site.sh("kairos deploy --adopt server agent --yes", check=False)
 
-    assert "server: the server home at" in planned.stdout
+    require_sample(PAGE, re.sub(r"agent-\w+", "pi-2", planned.stdout))  # the Node's name has an id
     assert "the cluster also has the Nodes agent-" in partial.stderr
     assert "add --yes" in unasked.stderr
     assert "k3s-node.service.env changed after k3s started" in edited.stderr

@@ -3,8 +3,11 @@
 import asyncio
 import json
 import os
+import re
+import shlex
 import shutil
 import sys
+from collections import Counter
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from itertools import pairwise
@@ -62,11 +65,17 @@ while True:
 """
 
 
-def with_storage(release):
-    if not isinstance(release, K3sRelease) or "local-storage" not in release.available_addons:
-        pytest.skip("not run: it needs a release of k3s with the images of local-storage")
+def with_installer(release):
+    if not isinstance(release, K3sRelease):
+        pytest.skip("not run: it needs a release of k3s")
     if not os.environ.get(INSTALLER):
         pytest.skip(f"not run: it needs k3s' install.sh. Name that file in {INSTALLER}")
+    return release
+
+
+def with_storage(release):
+    if "local-storage" not in with_installer(release).available_addons:
+        pytest.skip("not run: it needs a release of k3s with the images of local-storage")
     return replace(release, addons=("local-storage",))
 
 
@@ -84,7 +93,8 @@ async def give_files(machine, release):
 
 async def run_installer(machine, *words, **variables):
     machine.path("/var/lib/install.sh").write_text(Path(os.environ[INSTALLER]).read_text())
-    environment = {"INSTALL_K3S_SKIP_DOWNLOAD": "true", **variables}
+    # Without its own download, the installer does not notice a new binary.
+    environment = {"INSTALL_K3S_SKIP_DOWNLOAD": "true", "INSTALL_K3S_FORCE_RESTART": "true", **variables}
     await machine.run("sh", "/var/lib/install.sh", *words, env=environment, timeout=600)
 
 
@@ -326,6 +336,82 @@ async def has_flag(kubectl, node, flag):
         raise LabError(f"k3s on {node} runs without {flag}")
 
 
+async def test_after_an_apply_and_a_hand_back_the_first_installer_commands_upgrade_the_cluster(site):
+    older, newer = map(with_installer, await two_versions())
+    server = await site.add("server")
+    agent = await site.add("agent")
+    for machine in site.machines:
+        await give_files(machine, older)
+
+    async def install_server():
+        own = {"INSTALL_K3S_EXEC": "server --cluster-cidr 10.244.0.0/16", "K3S_KUBECONFIG_MODE": "640"}
+        await run_installer(server, *flags_of(older, "k3s"), "--kubelet-arg=event-qps=6", **own)
+
+    async def install_agent():
+        token = server.path(f"{DATA}/server/token").read_text().strip()
+        join = {"K3S_URL": f"https://{server.ipv4}:6443", "K3S_TOKEN": token}
+        await run_installer(agent, *flags_of(older, "k3s-agent"), "--node-label", "disk=ssd", **join)
+
+    await install_server()
+    await install_agent()
+    kubectl = await owners_kubectl(site, server, newer)
+    await kubectl.until_ready(["server", "agent"], 300)
+    wanted = await flags_by_node(kubectl)
+
+    await run(site, "kairos deploy --adopt server agent --yes")
+    site.file("change.yaml").write_text("k3s: {args: [--kubelet-arg=max-pods=200]}\n")
+    await run(site, "kairos apply change.yaml --node server --yes")
+    wanted["server"].update(["--kubelet-arg", "max-pods", "200"])
+    handed_back = await run(site, "kairos deploy --hand-back server agent --yes")
+    assert handed_back.stdout.count("repeat your first installer command") == 2
+    for machine in site.machines:
+        await give_files(machine, newer)
+    await install_server()
+    await install_agent()
+
+    await until_nodes_run(kubectl, newer, wanted)
+    assert (await kubectl.get("node", "server"))["status"]["capacity"]["pods"] == "200"
+    assert server.path("/etc/rancher/k3s/k3s.yaml").stat().st_mode & 0o777 == 0o640
+
+    # The server's first command would now undo a flag, so the hand-back prints another.
+    await run(site, "kairos deploy --adopt server agent --yes")
+    site.file("change.yaml").write_text(
+        "k3s: {args: [--kubelet-arg=event-qps=7]}\nk3s-agent: {args: [--kubelet-arg=max-pods=50]}\n"
+    )
+    await run(site, "kairos apply change.yaml --yes")
+    wanted["server"].update(["--kubelet-arg", "event-qps", "7"])
+    wanted["agent"].update(["--kubelet-arg", "max-pods", "50"])
+    handed_back = await run(site, "kairos deploy --hand-back server agent --yes")
+    [words] = re.findall(r"^server .* sh -s - (.*)", handed_back.stdout, re.MULTILINE)
+    await run_installer(server, *shlex.split(words))
+    await install_agent()
+
+    wanted["server"].update(["--write-kubeconfig-mode", "640"])  # the variable has become a key of the configuration
+    await until_nodes_run(kubectl, newer, wanted)
+    kubelet = json.loads(await kubectl.run("get", "--raw=/api/v1/nodes/server/proxy/configz"))["kubeletconfig"]
+    assert (kubelet["maxPods"], kubelet["eventRecordQPS"]) == (200, 7)
+
+
+async def flags_by_node(kubectl):
+    """Count the words in each Node's arguments. The versions of k3s split them at different equals signs."""
+    found = {}
+    for node in (await kubectl.get("nodes"))["items"]:
+        arguments = json.loads(node["metadata"]["annotations"]["k3s.io/node-args"])
+        found[node["metadata"]["name"]] = Counter(word for each in arguments for word in each.split("="))
+    return found
+
+
+async def until_nodes_run(kubectl, release, flags):
+    async def check():
+        versions = {each["status"]["nodeInfo"]["kubeletVersion"] for each in (await kubectl.get("nodes"))["items"]}
+        found = await flags_by_node(kubectl)
+        if (versions, found) != ({release.version}, flags):
+            raise LabError(f"the Nodes run {versions} with {found}, instead of {flags}")
+
+    await eventually(check, 180)
+    await kubectl.until_ready(list(flags), 180)
+
+
 async def test_three_servers_with_etcd_are_adopted_and_k3s_alone_restores_the_backup(site):
     release = with_storage(await asyncio.to_thread(selected_distribution))
     servers = [await site.add(name) for name in ("one", "two", "three")]
@@ -348,7 +434,8 @@ async def test_three_servers_with_etcd_are_adopted_and_k3s_alone_restores_the_ba
     await kubectl.run("delete", "service", "shop")
     for machine in servers:
         await sh(machine, "systemctl stop k3s")
-    restore = f"k3s server --cluster-reset --cluster-reset-restore-path=$(echo {DATA}/before-kairos-*/etcd.db)"
+    backup = f"$(echo {DATA}/before-kairos-*/etcd.db)"
+    restore = f"k3s server --cluster-reset --etcd-s3=false --cluster-reset-restore-path={backup}"
     await sh(servers[0], f"{restore}; systemctl start k3s")
     await eventually(lambda: kubectl.get("service", "shop"), 180)
     for machine in servers[1:]:

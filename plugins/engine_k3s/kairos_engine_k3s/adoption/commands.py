@@ -119,6 +119,7 @@ def confirm() -> None:
 def check_hand_back() -> None:
     """Fail if this machine's k3s cannot run without Kairos."""
     hand_back.check_hand_back(Disk(HOME))
+    _print({"keeps_first_command": True})
 
 
 @adoption.command("hand-back")

@@ -5,7 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kairos_core import EngineError, sync_to_disk
-from kairos_engine_k3s.adoption.plain_files import write_plain_files
+from kairos_engine_k3s.adoption.plain_files import (
+    REPEAT_FIRST_COMMAND,
+    is_half_written,
+    plan_plain_files,
+    write_plain_files,
+)
+from kairos_engine_k3s.adoption.plain_settings import has_lost_its_server
 from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.adoption.unit import UNITS
 from kairos_engine_k3s.binary import PROGRAM, keep_kubectl
@@ -42,15 +48,27 @@ async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str
     if record is None and not state.service:
         return "k3s keeps its files"
     with datastore_errors("hand k3s back"):
-        if record and (is_undo or record.confirmed in ("", record.fingerprint(disk))):
+        if record and (is_undo or not record.confirmed or _is_as_adopted(record, disk)):
             await _return_to_own_files(record, disk, supervisor, restarts=is_undo and bool(state.files))
             result = f"k3s has its own files again, and runs as {record.service}.service"
+            if not is_undo:
+                result += f". {REPEAT_FIRST_COMMAND}"
         else:
-            file = write_plain_files(state.service, disk)
-            await supervisor.start(state.service)
-            result = f"k3s runs as a plain {state.service}.service, with its settings in {file}"
+            plain = plan_plain_files(state.service, disk)
+            if plain.service != state.service:
+                await supervisor.stop(state.service)
+            write_plain_files(plain, disk)
+            await supervisor.start(plain.service)
+            result = plain.result
         _forget(disk)
     return result
+
+
+def _is_as_adopted(record: Record, disk: Disk) -> bool:
+    """Return True if the owner's files would start the k3s that runs now."""
+    if is_half_written(disk.state().service, disk):
+        return False
+    return record.confirmed == record.fingerprint(disk) and not has_lost_its_server(record, disk)
 
 
 async def _return_to_own_files(record: Record, disk: Disk, supervisor: Supervisor, *, restarts: bool) -> None:

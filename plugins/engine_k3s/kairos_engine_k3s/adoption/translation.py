@@ -43,13 +43,13 @@ _OF_AGENTS = re.compile(
     r"node-.*|kubelet-arg|kube-proxy-arg|flannel-(iface|conf|cni-conf)|image-(credential-provider-.*|service-endpoint)|"
     r"config|container-runtime-endpoint|data-dir|debug|default-runtime|disable-default-registry-endpoint|docker|"
     r"lb-server-port|nonroot-devices|pause-image|prefer-bundled-bin|private-registry|protect-kernel-defaults|"
-    r"resolv-conf|selinux|snapshotter|airgap-extra-registry|alsologtostderr|log|v|vmodule"
+    r"resolv-conf|selinux|snapshotter|airgap-extra-registry|alsologtostderr|log|v|vmodule|bind-address|enable-pprof"
 )
 """The flags of a server that it needs as a worker too. Source: docs.k3s.io, cli/agent."""
 
-_DROP_IN = "10-adopted.conf"
+DROP_IN = "10-adopted.conf"
 
-_WORKER_CONFIG = f"{HOME.settings}/as-worker.yaml"
+WORKER_CONFIG = f"{HOME.settings}/as-worker.yaml"
 """Replaces a server's configuration files if it becomes a worker: `k3s agent` does not start with a server's keys."""
 
 
@@ -83,7 +83,7 @@ def settings_for(installation: Installation, node: Node, addresses: Addresses) -
     no_agent_token = {AGENT_TOKEN: ""} if is_server else {}
     agents_variables = dict(variables)
     if _has_keys_of_servers(installation):
-        of_agents = [*(each for each in of_agents if each.name != "config"), Argument("config", _WORKER_CONFIG)]
+        of_agents = [*(each for each in of_agents if each.name != "config"), Argument("config", WORKER_CONFIG)]
         agents_variables.pop("K3S_CONFIG_FILE", None)
     return {
         "hostname": node.name,
@@ -110,12 +110,12 @@ def changed_files(installation: Installation, disk: Disk) -> dict[str, str | Non
         if (edited := without_keys(file, text)) != text:
             changes[file] = edited
     if _has_keys_of_servers(installation):
-        changes[_WORKER_CONFIG] = _worker_config(installation)
+        changes[WORKER_CONFIG] = _worker_config(installation)
     changes |= dict.fromkeys(movable_drop_ins(installation))
     if lines := list(kept_lines(installation)):
         text = f"# These settings are from {installation.unit.name}.service, as it was before Kairos.\n"
         text += "".join(f"{line.section}\n{line.key}={line.value}\n" for line in lines)
-        changes |= {f"{UNITS}/{name}.service.d/{_DROP_IN}": text for name in ("k3s", "k3s-agent")}
+        changes |= {f"{UNITS}/{name}.service.d/{DROP_IN}": text for name in ("k3s", "k3s-agent")}
     return changes
 
 

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+import socket
 import time
 from dataclasses import dataclass
 
@@ -10,8 +11,10 @@ import yaml
 from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.adoption import survey as surveying
 from kairos_engine_k3s.adoption import take_over
+from kairos_engine_k3s.adoption.hand_back import hand_back
 from kairos_engine_k3s.adoption.installation import Running
 from kairos_engine_k3s.adoption.node import _node
+from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.adoption.refusals import refusals_of_changes
 from kairos_engine_k3s.adoption.translation import Addresses
 from kairos_engine_k3s.adoption.unit import UNITS, read_unit
@@ -20,7 +23,6 @@ from kairos_engine_k3s.launch import HOME
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr
 from kairos_core.config import parse_config
 from kairos_core.runtime.node_ip import wanted_addresses
-from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.systemd import Systemd
 from kairos_testing.k3s import install_fake_k3s
@@ -55,6 +57,7 @@ ExecStart=/usr/local/bin/k3s \\
 LISTS = ("cluster-cidr", "disable", "node-external-ip", "node-ip", "node-label", "node-taint", "tls-san")
 SHORT = {"c": "config", "d": "data-dir", "i": "node-ip", "s": "server", "t": "token"}
 VARIABLES = {
+    "AWS_SECRET_ACCESS_KEY": "etcd-s3-secret-key",
     "K3S_AGENT_TOKEN": "agent-token",
     "K3S_CLUSTER_INIT": "cluster-init",
     "K3S_DATA_DIR": "data-dir",
@@ -125,7 +128,9 @@ class Owned:
         self.set_node_addresses(self.ADDRESS)
         self.service = ""
         self.settings = ""
+        self.result = ""
         self.unix_started = 0.0
+        self._first = None
         install_fake_k3s(root / "usr/local/bin", root, version=VERSION)
 
     def set_node_addresses(self, *addresses):
@@ -133,10 +138,13 @@ class Owned:
 
     def write(self, name, text):
         self.disk.path(name).parent.mkdir(parents=True, exist_ok=True)
+        self.disk.path(name).unlink(missing_ok=True)  # the copy from an adoption may be a link to it
         self.disk.path(name).write_bytes(text.encode())
 
     def install(self, command, *, name="", config="", variables="", lines="", datastore="state.db"):
         """Write a unit, and leave what k3s leaves when it starts."""
+        options = {"name": name, "config": config, "variables": variables, "lines": lines, "datastore": datastore}
+        self._first = self._first or (command, options)
         words = shlex.split(command)
         self.service = name or ("k3s" if "server" in words else "k3s-agent")
         quoted = "".join(f"\t'{word}' \\\n" for word in words)
@@ -236,13 +244,27 @@ class Owned:
         [self.service] = self.units.running
         return self.start()
 
-    def hand_back_plainly(self, write_plain_files):
-        """Write plain files, forget Kairos' state, and return how k3s starts then."""
-        write_plain_files(self.service, self.disk)
-        self.disk.retire(HOME.state)
-        unit = f"{UNITS}/{self.service}.service"
-        self.disk.write(File(unit, self.disk.read(unit).replace(str(self.disk.root), "")))
+    def confirm(self):
+        take_over.confirm(Record.read(self.disk), self.disk)
+
+    async def hand_back(self):
+        """Hand the machine back, and return how k3s starts then. `result` is what the owner is told."""
+        self.result = await hand_back(self.disk, self.units, is_undo=False)
+        [self.service] = self.units.running
         return self.restart()
+
+    def repeat_first_command(self):
+        """Write the unit, its variables and the configuration as at first. The installer and Ansible do that."""
+        command, options = self._first
+        return self.install(command, **options)
+
+    def run_advised_command(self):
+        """Run the command in `result` as k3s' installer would."""
+        words = shlex.split(self.result.partition("To upgrade, run: curl -sfL https://get.k3s.io | ")[2])
+        variables = dict(word.split("=", 1) for word in words[: words.index("sh")])
+        name = variables.pop("INSTALL_K3S_NAME", "")
+        text = "".join(f"{key}='{value}'\n" for key, value in variables.items())
+        return self.install(shlex.join(words[words.index("sh") + 3 :]), name=name and f"k3s-{name}", variables=text)
 
 
 def pairs_in(words):
@@ -270,4 +292,5 @@ def owned(tmp_path, monkeypatch):
     monkeypatch.setattr(surveying, "read_node", read_node)
     monkeypatch.setattr(surveying, "administrator", administrator)
     monkeypatch.setattr(Addresses, "read", lambda: machine.addresses)
+    monkeypatch.setattr(socket, "gethostname", lambda: "Pi-1")
     return machine

@@ -217,11 +217,19 @@ async def test_a_machine_with_openrc_is_refused(owned):
 
 
 async def test_a_server_that_becomes_a_worker_keeps_only_the_flags_of_a_node(owned):
-    owned.install("server --disable traefik --node-label disk=ssd -d /ssd -v 2 --tls-san a", variables="GOGC=50")
+    of_node = "--node-label disk=ssd -d /ssd -v 2 --bind-address 10.0.0.5 --enable-pprof"
+    owned.install(f"server --disable traefik {of_node} --tls-san a", variables="GOGC=50")
     await owned.adopt(Role.MASTER)
     after = await owned.apply(Role.WORKER)
     own = {name: after.flags[name] for name in after.flags.keys() - {*TO_JOIN, "node-ip", "node-name", "flannel-iface"}}
-    assert (own, after.variables) == ({"node-label": ["disk=ssd"], "data-dir": "/ssd", "v": "2"}, {"GOGC": "50"})
+    assert own == {
+        "node-label": ["disk=ssd"],
+        "data-dir": "/ssd",
+        "v": "2",
+        "bind-address": "10.0.0.5",
+        "enable-pprof": "true",
+    }
+    assert after.variables == {"GOGC": "50"}
 
 
 async def test_a_worker_that_becomes_a_server_keeps_its_flags_and_the_lines_of_its_unit(owned):
