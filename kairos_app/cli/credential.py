@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
-from kairos_app.api.clusters import Cluster, selected_cluster
+from kairos_app.api.clusters import Cluster, ClusterNotice, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli.exec_entry import API_VERSION, load_credential, save_credential
 from kairos_app.cli.options import cluster_option
@@ -53,7 +53,8 @@ def credential() -> None:
             f"no node of the cluster {cluster.name} answers. The bridge keeps searching. Check this machine's network, "
             f"or run: kairos doctor --cluster {cluster.name}{_dht_advice()}"
         )
-    _wait_for_port(cluster, endpoint)
+    with ClusterNotice(wants_json=lambda: True).as_current():  # kubectl's user sees the bridge's warning too
+        _wait_for_port(cluster, endpoint)
     saved = load_credential(cluster)
     if saved is None:
         saved = _fetch(cluster, endpoint)

@@ -149,3 +149,9 @@ async def test_the_readmes_few_lines_are_enough_and_install_names_what_is_missin
     await last.run("nft", "delete table inet own")
     await last.run("sh", "-c", advice.partition("run as root: ")[2], check=False, timeout=TIMEOUT)
     await connect(site, steps)
+
+    site.file(FILE).write_text(text.replace("p2p:\n", "p2p:\n  network_id: garage\n"))
+    for command in ("get-kubeconfig", "doctor", "open", "credential"):  # kubectl runs the last one
+        done = await site.sh(f"kairos {command}", check=False)
+        assert done.code == 1
+        assert (done.stdout + done.stderr).count("set p2p.network_id to kairos") == 1
