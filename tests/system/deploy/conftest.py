@@ -124,7 +124,9 @@ class Site:
             sections = distribution.sections(installs=False)
         for machine in self.machines:
             machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(sections))
-        await self.laptop.run("install", "-m755", str(distribution.kubectl_program), f"{self.home}/bin/kubectl")
+        # The laptop does not see a release in root's home directory.
+        await asyncio.to_thread(shutil.copyfile, distribution.kubectl_program, self.file("bin/kubectl"))
+        self.file("bin/kubectl").chmod(0o755)
         self.env["KAIROS_ENGINE"] = distribution.engine
 
     async def deploy_cluster(self, *, real: bool, distribution: Distribution | None = None, options: str = "") -> None:
