@@ -19,10 +19,10 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from kairos_app.api import members, node_removal, ping, sign_in, signed_orders, v1
 from kairos_app.api.auth import MAX_REQUEST_BODY, Authenticator, AuthMiddleware, is_local, is_remote
+from kairos_app.api.clusters import WARNING_HEADER
 from kairos_app.api.concurrency import ConcurrencyLimit
 from kairos_app.api.openapi import openapi_operation
 from kairos_app.api.route import Call, Refusal, Route, error_response
-from kairos_app.api.status import WARNING_HEADER
 from kairos_app.control.interface import Control
 from kairos_core.errors import ConfigError, ControlError, KairosError, PluginError, UnknownServiceError
 from kairos_core.registry.builtin_names import is_own

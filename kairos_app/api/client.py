@@ -27,6 +27,7 @@ from kairos_app.api.agent_address import (
 )
 from kairos_app.api.clusters import (
     VARIABLE,
+    WARNING_HEADER,
     ClusterNotice,
     all_clusters,
     cluster_of,
@@ -35,7 +36,6 @@ from kairos_app.api.clusters import (
     new_cluster_file,
     selected_cluster,
 )
-from kairos_app.api.status import WARNING_HEADER
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.system import IS_LINUX
 

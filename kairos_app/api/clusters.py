@@ -46,6 +46,9 @@ CONFIG_VARIABLE = "KAIROS_CLUSTER_CONFIG"
 DEFAULT = "kairos"
 """The name of the cluster that commands use if none is selected."""
 
+WARNING_HEADER = "Kairos-Warning"
+"""The header with which a bridge repeats its summary in every response, if it may have the wrong network id."""
+
 MAX_NAMES = 5
 """Other clusters that a `ClusterNotice` names."""
 

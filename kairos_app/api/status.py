@@ -7,9 +7,6 @@ from typing import Any, NotRequired, TypedDict
 
 __all__ = ["ActivityDocument", "FindingDocument", "MachineDocument", "StatusDocument"]
 
-WARNING_HEADER = "Kairos-Warning"
-"""The header with which a bridge repeats its summary in every response, if it may have the wrong network id."""
-
 
 class MachineDocument(TypedDict):
     """One member of the network."""
