@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
 
+from kairos_core.errors import EngineError
+
 __all__ = ["MirrorScope"]
 
 
@@ -43,10 +45,19 @@ class Upgrader(ABC):
     url: str
     cluster_version: str = ""
     """The masters' version, if known before the first start. An engine downloads it rather than the newest one."""
+    mirror_variables: tuple[str, str] = ("", "")
+    """The environment variables that name a mirror of the releases, and one of the channels, for commands."""
 
     @abstractmethod
     def release_name(self, version: str) -> str:
         """Return the full name of a release, such as v1.34.3+k3s1 for 1.34.3. Needs no installed engine."""
+
+    def channel_release(self, channel: str, mirror: str = "") -> str:
+        """Look up the newest release of a channel, such as stable or v1.34. Blocks, and needs no installed engine.
+
+        `mirror` is the URL of a server that replaces the engine's own for channels.
+        """
+        raise EngineError(f"{self.engine} has no channel {channel}, so look up the exact version in its releases.")
 
     @abstractmethod
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:

@@ -43,12 +43,17 @@ _REPAIR = "Nothing was changed. Copy the directory again, or run kairos fetch on
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
-    """What the last complete run of `kairos fetch` has gathered. `version` is that of the engine."""
+    """What the last complete run of `kairos fetch` has gathered. `version` is that of the engine.
+
+    `cluster` identifies the cluster's file that was read, with the version that it pinned. It is "" if there was no
+    file, and None if Kairos 0.7.0 has written the directory.
+    """
 
     engine: str
     version: str
     architectures: tuple[str, ...]
     images: tuple[str, ...] = ()
+    cluster: str | None = None
 
     def to_bytes(self) -> bytes:
         """Return the content of the file SUMMARY."""
@@ -97,6 +102,7 @@ class ReleaseDirectory:
                 version=str(saved["version"]),
                 architectures=tuple(map(str, saved["architectures"])),
                 images=tuple(map(str, saved["images"])),
+                cluster=saved.get("cluster"),
             )
         return None
 
@@ -150,13 +156,18 @@ class ReleaseDirectory:
                     "Give the cluster's file to kairos fetch, with --config"
                 )
             return summary.version
+        versions = self.versions(upgrader)
+        return versions.pop() if len(versions) == 1 else None
+
+    def versions(self, upgrader: Upgrader) -> set[str]:
+        """Return the releases after which the directory or its subdirectories are named."""
         with disk_errors(f"read {self.path}"):
             names = [each.name for each in self.path.iterdir() if each.is_dir()]
         versions = set()
         for name in (*names, self.path.resolve().name):
             with suppress(EngineError):
                 versions.add(upgrader.release_name(unquote(name)))
-        return versions.pop() if len(versions) == 1 else None
+        return versions
 
     def images(self, architecture: str) -> list[Path]:
         """Return the archives of the further container images for an architecture."""

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["release_name"]
+from kairos_sdk.datastore.compatibility import version_numbers
+
+__all__ = ["channel_name", "is_older", "release_name", "release_order"]
 
 
 def release_name(version: str, first_build: str = "") -> str | None:
@@ -18,3 +20,22 @@ def release_name(version: str, first_build: str = "") -> str | None:
     if found is None:
         return None
     return f"v{found[1]}+{found[2] or first_build}" if first_build else f"v{found[1]}"
+
+
+def channel_name(wish: str) -> str | None:
+    """Return the name of a channel, such as stable, or v1.34 for 1.34. Return None for a version or any other text."""
+    wish = wish.strip()
+    if minor := re.fullmatch(r"[vV]?([0-9]+\.[0-9]+)", wish):
+        return f"v{minor[1]}"
+    is_version = re.match(r"[vV]?[0-9]+\.[0-9]+\.", wish)
+    return wish if re.fullmatch(r"[0-9A-Za-z][0-9A-Za-z._-]*", wish) and not is_version else None
+
+
+def release_order(version: str) -> tuple[int, ...]:
+    """Return a key that sorts an engine's releases from old to new. A text that names no release comes first."""
+    return version_numbers(version, with_build=True) or ()
+
+
+def is_older(version: str, other: str) -> bool:
+    """Return True if both texts name releases, and the first is the older one."""
+    return () < release_order(version) < release_order(other)

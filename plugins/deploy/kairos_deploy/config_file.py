@@ -16,6 +16,7 @@ from kairos_core import ConfigError
 from kairos_core.host.files import read_text_file, write_whole
 from kairos_core.yaml.verbatim import load_verbatim
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles, deployed_mark
+from kairos_sdk.engine.release_choice import InstallSettings
 from kairos_sdk.host.files import create_file, read_or_empty
 
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
@@ -83,6 +84,11 @@ class ConfigFile:
             DeployedFiles(self.path).record({ANY_MACHINE: self.text})
         else:
             DeployedFiles(self.path).record_creation(self.text)
+
+    @property
+    def install(self) -> InstallSettings:
+        """The version and the mirrors in the engine's `install` section."""
+        return InstallSettings.of(self.summary.settings.get(self.summary.engine))
 
     def install_setting(self, key: str) -> str:
         """Return a key of the engine's `install` section, such as `version`, or "" if it is unset."""

@@ -42,6 +42,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
+from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.releases import Release
 
@@ -131,6 +132,8 @@ class Deployment:
             await bridge.start()
             await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
+            if not has_cluster:
+                remember_version(config.summary.network, config.summary.network_id, "")
             if not has_cluster and (saved := rebuild_source(config, {each.facts.arch for each in self._machines})):
                 self._k3s_choices = replace(self._k3s_choices, source=saved)
             await check_ip_versions(self._machines, config, bridge, has_cluster=has_cluster)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import platform
 import shlex
 from dataclasses import dataclass
@@ -22,10 +23,12 @@ from kairos_deploy.container_images import archive_name, full_name, installed_pr
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.fetched_directory import DirectoryWriter
 from kairos_deploy.kairos_supply import KairosSupply
-from kairos_deploy.new_config import resolve_k3s_version
 from kairos_deploy.processes import DeployError, own_command
 from kairos_deploy.restic_supply import fetch_restic
+from kairos_sdk.engine.cluster_versions import remembered_version
+from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.engine.release_directory import Summary
+from kairos_sdk.engine.release_names import is_older
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.kept_downloads import download_directory
@@ -85,7 +88,7 @@ class Request:
     "--kubernetes-version",
     "version",
     metavar="VERSION",
-    help="A version, or a channel of k3s.  [default: the file's, or else stable]",
+    help="A version, minor version or channel.  [default: the newer of DIRECTORY's and the cluster's, or else stable]",
 )
 @click.option(
     "--k3s-url", "--kubernetes-url", "url", envvar="KAIROS_K3S_URL", metavar="URL", help="A mirror of the releases."
@@ -115,13 +118,14 @@ def fetch(directory: Path, path: Path | None, **given: Any) -> None:
 def _fetch(writer: DirectoryWriter, request: Request) -> None:
     upgrader = _upgrader_for(request)
     earlier = writer.summary()
-    summary = _plan(request, upgrader, earlier)
+    settings = request.config.install if request.config else None
+    releases = ReleaseChooser(upgrader, settings, mirror=request.url, channel_url=request.channel_url)
+    summary = _plan(request, upgrader, releases, earlier)
     # The tag of an image may have moved, but a run that continues another one keeps what that has saved.
     outdated = set(map(full_name, request.images)) if writer.is_complete else set()
     with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
         kairos = KairosSupply(request.release, request.without, scratch)
-        place = request.url or request.setting("url") or upgrader.url
-        source = ReleaseSource(place, scratch, on_download=announce_download, option="--k3s-url")
+        source = ReleaseSource(releases.place, scratch, on_download=announce_download, option="--k3s-url")
         for arch in summary.architectures:
             _fetch_kubernetes(writer, source, upgrader, summary.version, arch)
             asyncio.run(kairos.prepare(arch))
@@ -156,7 +160,7 @@ def _upgrader_for(request: Request) -> Upgrader:
     return upgrader
 
 
-def _plan(request: Request, upgrader: Upgrader, earlier: Summary | None) -> Summary:
+def _plan(request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlier: Summary | None) -> Summary:
     """Return what the directory must have: what is asked for now, for the CPUs and with the images that it had."""
     architectures = {
         *(ARCHITECTURES[each] for each in request.architectures),
@@ -170,24 +174,48 @@ def _plan(request: Request, upgrader: Upgrader, earlier: Summary | None) -> Summ
     images = sorted(set(map(full_name, (*needed, *request.images, *(earlier.images if earlier else ())))))
     if request.images and not installed_programs():
         raise DeployError("--image needs skopeo, Podman or Docker on this computer. Install one of them.")
-    version = _version_for(request, upgrader)
+    of_engine = earlier if earlier and earlier.engine == upgrader.engine else None
+    if upgrader.engine != "k3s" and not (request.version or of_engine):
+        raise click.UsageError(f"give the version of {upgrader.engine} with --kubernetes-version.")
+    version = _version_for(request, releases, of_engine)
     if not any(file.is_images for file in upgrader.release_files(version, min(architectures))):
         if request.images:
             raise DeployError(f"the engine {upgrader.engine} imports no images. At the site, use: kairos image push")
         click.echo(f"Warning: {upgrader.engine} publishes no archive of its images. Import them yourself.", err=True)
         images = []
     return Summary(
-        engine=upgrader.engine, version=version, architectures=tuple(sorted(architectures)), images=tuple(images)
+        engine=upgrader.engine,
+        version=version,
+        architectures=tuple(sorted(architectures)),
+        images=tuple(images),
+        cluster=_cluster_of(request.config),
     )
 
 
-def _version_for(request: Request, upgrader: Upgrader) -> str:
-    if upgrader.engine == "k3s":
-        wanted = request.version or request.setting("version") or request.setting("channel") or "stable"
-        return asyncio.run(resolve_k3s_version(wanted, request.channel_url or request.setting("channel_url")))
-    if request.version is None:
-        raise click.UsageError(f"give the version of {upgrader.engine} with --kubernetes-version.")
-    return upgrader.release_name(request.version)
+def _version_for(request: Request, releases: ReleaseChooser, earlier: Summary | None) -> str:
+    """Return the directory's version. Unasked, it goes back only for the pin of a cluster that has yet to form."""
+    config = request.config
+    present = remembered_version(config.summary.network, config.summary.network_id) if config else ""
+    pinned = request.setting("version")
+    fetched = earlier.version if earlier else ""
+    if config and earlier and is_older(pinned, fetched) and not (request.version or present or config.is_deployed):
+        if earlier.cluster is None:
+            click.echo(f"Keeping {fetched}. For a new cluster with {pinned}, add: --k3s-version {pinned}", err=True)
+        elif earlier.cluster != _cluster_of(config):
+            click.echo(f"Changing from {fetched} to {pinned}, which {config.path} pins.", err=True)
+            fetched = ""
+    choice = releases.choose(request.version, known=(fetched, present))
+    if choice.origin and is_older(choice.version, present):
+        warning = f"{choice.origin} has {choice.version}, which is older than the cluster's {present}"
+        click.echo(f"Warning: {warning}.", err=True)
+    return choice.version
+
+
+def _cluster_of(config: ConfigFile | None) -> str:
+    """Return the value for `Summary.cluster`."""
+    if config is None:
+        return ""
+    return hashlib.sha256(f"{config.summary.network} {config.install.version}".encode()).hexdigest()[:16]
 
 
 def _fetch_kubernetes(

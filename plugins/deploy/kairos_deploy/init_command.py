@@ -23,7 +23,7 @@ from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
-from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config, resolve_k3s_version
+from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config
 from kairos_deploy.os_config import bundle_address, os_cloud_config
 
 _USER_DATA = """\
@@ -306,8 +306,7 @@ def _create(path: Path, choices: Choices, *, may_ask: bool, pins_k3s: bool) -> C
     choices = replace(choices, nodes=choices.nodes or max(3, choices.masters or 1))
     choices.check()
     if choices.engine in (None, "k3s") and (pins_k3s or choices.k3s_version):
-        version = asyncio.run(resolve_k3s_version(choices.k3s_version or "stable", choices.k3s_channel_url))
-        choices = replace(choices, k3s_version=version)
+        choices = replace(choices, k3s_version=asyncio.run(choices.choose_k3s()))
     config = new_config(path, choices)
     config.save()
     click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)

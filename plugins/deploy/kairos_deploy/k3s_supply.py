@@ -9,12 +9,12 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
-from kairos_core import KairosError, Upgrader, load_engine
+from kairos_core import KairosError
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.facts import Facts, disk_problems
 from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
-from kairos_deploy.new_config import Choices, resolve_k3s_version
+from kairos_deploy.new_config import Choices, k3s_upgrader
 from kairos_deploy.processes import DeployError, run_kairos
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_sdk.system.directories import cache_directory
@@ -30,12 +30,9 @@ async def choose_version(
 
     The version of a machine that is already a node wins over a channel, which may have moved on.
     """
-    channel_url = choices.k3s_channel_url or (config.install_setting("channel_url") if config else None)
-    if choices.k3s_version:
-        return await resolve_k3s_version(choices.k3s_version, channel_url)
     nodes = [machine for machine in machines if machine.facts.get("kubernetes")]
-    if choices.source and not (nodes or has_cluster):
-        return _version_in(choices.source)
+    if choices.k3s_version or (choices.source and not (nodes or has_cluster)):
+        return await choices.choose_k3s(config)
     versions = {machine.facts.get("k3s") for machine in nodes or machines}
     if len(versions) == 1 and RELEASE.fullmatch(version := min(versions)) and (nodes or not has_cluster):
         return version
@@ -46,20 +43,7 @@ async def choose_version(
             f"{config.path} pins no k3s version, so a new machine could get a newer version than the masters. Give "
             "the masters' version (see kubectl get nodes) with --k3s-version."
         )
-    return await resolve_k3s_version((config and config.install_setting("channel")) or "stable", channel_url)
-
-
-def _version_in(source: ReleaseSource) -> str:
-    assert source.directory is not None
-    if version := source.directory.version(_upgrader()):
-        return version
-    raise DeployError(f"cannot tell which version of k3s to take from {source.directory.path}. Add --k3s-version.")
-
-
-def _upgrader() -> Upgrader:
-    upgrader = load_engine("k3s").upgrader()
-    assert upgrader is not None
-    return upgrader
+    return await choices.choose_k3s(config)
 
 
 class K3sSupply:
@@ -81,7 +65,7 @@ class K3sSupply:
         self.brought: dict[str, list[Path]] = {}
         """The files that machines have got, by CPU architecture."""
         self._their_url = config.install_setting("url")
-        self._our_url = choices.k3s_url or self._their_url
+        self._our_url = choices.releases(config).mirror if is_managed else ""
         self._proxy = config.summary.proxy_variables
         self._source = choices.source
         self._always_bring = always_bring or choices.source is not None
@@ -158,7 +142,7 @@ class K3sSupply:
 
     def _find(self, source: ReleaseSource, arch: str) -> list[Path]:
         assert source.directory is not None
-        found = source.files(_upgrader(), self._version, arch, images=False)
+        found = source.files(k3s_upgrader(), self._version, arch, images=False)
         program = found.pop("k3s")
         if not program.is_verified:
             click.echo(f"Warning: {program.path} is not verified, because {program.checksums} is missing.", err=True)

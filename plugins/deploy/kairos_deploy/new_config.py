@@ -16,12 +16,14 @@ from kairos_app.api.clusters import new_cluster_file, selected_name
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.token import new_cloud_config
 from kairos_app.install.added_plugins import find_plugins
-from kairos_core import ConfigError, load_yaml
+from kairos_core import ConfigError, EngineError, Upgrader, load_engine, load_yaml
 from kairos_core.registry.registry import Kind, load_plugins
-from kairos_deploy.config_file import RELEASE, START_ALONE, ConfigFile
-from kairos_deploy.processes import DeployError, run_kairos
-from kairos_sdk.engine.release_names import release_name
+from kairos_deploy.config_file import START_ALONE, ConfigFile
+from kairos_deploy.processes import DeployError
+from kairos_sdk.engine.release_choice import ReleaseChooser, UnknownVersionError
+from kairos_sdk.engine.release_names import channel_name
 from kairos_sdk.engine.release_source import ReleaseSource
+from kairos_sdk.host.blocking import in_thread
 
 AUTO = "auto"
 """The value of --masters that lets `kairos deploy` choose."""
@@ -121,6 +123,28 @@ class Choices:
                 "on each machine."
             )
 
+    def releases(self, config: ConfigFile | None) -> ReleaseChooser:
+        """Return the releases of k3s that these options and the cluster's file lead to. Raises KairosError."""
+        directory = self.source.directory if self.source else None
+        return ReleaseChooser(
+            k3s_upgrader(),
+            config.install if config else None,
+            place=str(directory.path) if directory else None,
+            mirror=self.k3s_url,
+            channel_url=self.k3s_channel_url,
+        )
+
+    async def choose_k3s(self, config: ConfigFile | None = None) -> str:
+        """Return the full name of the version of k3s for a new cluster. Raises KairosError."""
+        releases = self.releases(config)
+        try:
+            return (await in_thread(lambda _: releases.choose(self.k3s_version))).version
+        except UnknownVersionError as error:
+            raise DeployError(f"{error}. Add --k3s-version.") from None
+        except EngineError as error:
+            advice = "Alternatively, give an exact version, such as: --k3s-version v1.36.3+k3s1"
+            raise DeployError(f"{str(error).rstrip('.')}. {advice}") from None
+
     def check_against(self, config: ConfigFile) -> None:
         """Raise ConfigError if an option contradicts the existing configuration file. Options never change it."""
         summary = config.summary
@@ -132,7 +156,8 @@ class Choices:
             "dns": summary.dns,
             "engine": summary.engine,
         }
-        if pinned and _exact_version(self.k3s_version or "") not in (None, pinned):
+        wish = self.k3s_version
+        if pinned and wish and not channel_name(wish) and k3s_upgrader().release_name(wish) != pinned:
             actual["k3s_version"] = pinned
         for key, value in actual.items():
             if getattr(self, key) not in (None, value):
@@ -142,21 +167,16 @@ class Choices:
                 )
 
 
-def _exact_version(wanted: str) -> str | None:
-    """Return the full name of a k3s version, or None for a channel."""
-    return wanted if RELEASE.fullmatch(wanted) else release_name(wanted, "k3s1")
+def k3s_upgrader() -> Upgrader:
+    """Return the part of the engine k3s that knows its releases. Raises PluginError."""
+    upgrader = load_engine("k3s").upgrader()
+    assert upgrader is not None
+    return upgrader
 
 
 async def resolve_k3s_version(wanted: str, channel_url: str | None) -> str:
     """Resolve a k3s release channel to its current version. A version gets its full name. Raises DeployError."""
-    if version := _exact_version(wanted):
-        return version
-    try:
-        return (await run_kairos("k3s", "resolve", f"--channel-url={channel_url or ''}", "--", wanted)).stdout.strip()
-    except DeployError as error:
-        raise DeployError(
-            f"{error} Alternatively, give an exact version, such as: --k3s-version v1.36.3+k3s1"
-        ) from None
+    return await Choices(k3s_version=wanted, k3s_channel_url=channel_url).choose_k3s()
 
 
 def name_from_selection(path: Path) -> str:
@@ -261,3 +281,5 @@ def _engine_lines(arguments: Sequence[str], choices: Choices) -> Iterator[str]:
         yield f"    version: {choices.k3s_version}"
         if choices.k3s_url:
             yield f"    url: {json.dumps(choices.k3s_url)}"
+        if choices.k3s_channel_url:
+            yield f"    channel_url: {json.dumps(choices.k3s_channel_url)}"

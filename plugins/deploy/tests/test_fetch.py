@@ -24,6 +24,7 @@ from kairos_deploy.ssh import Connection
 
 from kairos_app.cli.token import new_cloud_config
 from kairos_core import KairosError
+from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_testing.releases import served
@@ -104,6 +105,60 @@ def test_a_later_run_keeps_the_cpus_and_deletes_nothing(home):
     directory = home.check()
     assert (directory.summary().version, directory.summary().architectures) == (NEW, ("amd64", "arm64"))
     assert {f"{version}/k3s-arm64" for version in (OLD, NEW)} < set(directory.listed)
+
+
+def as_written_by_0_7_0(home):
+    """Leave only the fields that this release knew in the summary."""
+    file, checksums = home.stick / "kairos-fetch.json", home.stick / "SHA256SUMS"
+    before = file.read_bytes()
+    fields = {key: json.loads(before)[key] for key in ("engine", "version", "architectures", "images")}
+    file.write_text(json.dumps(fields))
+    old, new = (hashlib.sha256(each).hexdigest() for each in (before, file.read_bytes()))
+    checksums.write_text(checksums.read_text().replace(old, new))
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_later_run_keeps_the_version_and_does_not_bring_back_a_deleted_one(home, is_released):
+    home.fetch("--arch=arm64")
+    home.fetch("--k3s-version", NEW)
+    if is_released:
+        as_written_by_0_7_0(home)
+    shutil.rmtree(home.stick / OLD)
+    for _ in range(2):
+        home.fetch()
+        assert (home.check().summary().version, (home.stick / OLD).exists()) == (NEW, False)
+
+
+def test_a_later_run_does_not_follow_a_channel_that_has_moved(home):
+    home.config.write_text(
+        f"{new_cloud_config(1)}\nk3s:\n  install: {{url: {home.server.url}, channel_url: {home.server.url}}}\n"
+    )
+    for version in (OLD, NEW):
+        home.server.files["/stable"] = version.encode()
+        home.fetch("--arch=arm64")
+    assert home.check().summary().version == OLD
+    home.fetch("--k3s-version=stable")
+    assert home.check().summary().version == NEW
+
+
+def test_a_blank_directory_gets_the_version_to_which_the_cluster_was_upgraded(home):
+    summary = ConfigFile.read(home.config).summary
+    remember_version(summary.network, summary.network_id, NEW)
+    home.fetch("--arch=arm64")
+    assert home.check().summary().version == NEW
+    home.server.files["/stable"] = OLD.encode()
+    printed = home.fetch("--k3s-version=stable", f"--k3s-channel-url={home.server.url}")
+    assert f"the channel stable has {OLD}, which is older than the cluster's {NEW}" in printed
+
+
+@pytest.mark.parametrize(("is_deployed", "version"), [(False, OLD), (True, NEW)])
+def test_only_a_new_cluster_takes_the_directory_back_to_its_pin(home, is_deployed, version):
+    home.fetch("--arch=arm64", "--k3s-version", NEW)
+    home.configure()  # with another token
+    if is_deployed:
+        ConfigFile.read(home.config).mark_deployed()
+    home.fetch()
+    assert home.check().summary().version == version
 
 
 def test_a_run_without_the_images_fails_and_the_next_one_continues(home):

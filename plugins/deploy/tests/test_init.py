@@ -67,6 +67,11 @@ def test_init_ends_with_both_ways_to_a_cluster(tmp_path: Path, options: tuple[st
     assert result.stdout == ""
 
 
+def test_the_file_names_both_mirrors_for_later_upgrades(mirror: Releases) -> None:
+    init("--k3s-url=https://mirror.example/k3s")
+    assert (written().install.url, written().install.channel_url) == ("https://mirror.example/k3s", mirror.url)
+
+
 def test_init_never_overwrites_an_existing_config_file() -> None:
     init("--engine=kubeadm")
     before = written().text

@@ -13,11 +13,13 @@ import click
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
-from kairos_core import EngineError
+from kairos_core import EngineError, load_engine
 from kairos_engine_k3s import release
 from kairos_engine_k3s.adoption.commands import adoption
 from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
+from kairos_sdk.engine.release_names import channel_name
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.partial_download import InvalidReleaseError
@@ -37,6 +39,13 @@ def _checked_by(check: Callable[[str], str]) -> Callable[[click.Context, click.P
 
 
 _mirror = _checked_by(release.checked_mirror_url)
+_version_or_channel = _checked_by(lambda wish: channel_name(wish) or release.checked_version(wish))
+
+
+def _choose(wish: str, *, mirror: str = "", channel_url: str = "") -> str:
+    upgrader = load_engine("k3s").upgrader()
+    assert upgrader is not None
+    return ReleaseChooser(upgrader, mirror=mirror, channel_url=channel_url).choose(wish).version
 
 
 @click.group(cls=CommandGroup)
@@ -53,8 +62,7 @@ k3s.add_command(adoption)
 @json_option
 def resolve(channel: str, channel_url: str, as_json: bool) -> None:
     """Print the current version of a release CHANNEL (default: stable)."""
-    url = release.channel_url(channel_url or release.CHANNELS, channel)
-    version = Downloader(threading.Event()).channel(url, "Check the channel's name and its URL.")
+    version = _choose(channel, channel_url=channel_url)
     if as_json:
         print_json({"channel": channel, "version": version})
     else:
@@ -62,7 +70,7 @@ def resolve(channel: str, channel_url: str, as_json: bool) -> None:
 
 
 @k3s.command()
-@click.argument("version", callback=_checked_by(release.checked_version))
+@click.argument("version", callback=_version_or_channel)
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False), default=Path())
 @click.option("--arch", default=platform.machine, help="amd64, arm64 or armv7l.  [default: this machine's]")
 @click.option("--url", default="", envvar="KAIROS_K3S_URL", callback=_mirror, help="A mirror of k3s' releases.")
@@ -71,9 +79,11 @@ def resolve(channel: str, channel_url: str, as_json: bool) -> None:
 def download(version: str, directory: Path, *, arch: str, url: str, check: bool, as_json: bool) -> None:  # noqa: PLR0913
     """Download and verify k3s and its container images, and print their paths.
 
-    DIRECTORY (default: the current one) then works as k3s.install.source. An interrupted download resumes. A
-    DIRECTORY that is named after the version, and has the files, needs no server.
+    VERSION may be a minor version, such as v1.36, or a channel. DIRECTORY (default: the current one) then works as
+    k3s.install.source. An interrupted download resumes. A DIRECTORY that is named after the version, and has the
+    files, needs no server.
     """
+    version = _choose(version, mirror=url)
     assets = release.assets_of(arch.lower())
     downloader = Downloader(threading.Event(), _QUICK if check else None)
     kept = "" if check else _kept_checksums(directory, version, assets)

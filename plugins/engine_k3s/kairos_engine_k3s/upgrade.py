@@ -5,15 +5,26 @@ from __future__ import annotations
 import asyncio
 import filecmp
 import platform
+import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import ReleaseFile
+from kairos_core import EngineError, ReleaseFile
 from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_engine_k3s.airgap import further_images_in, images_in, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import VERSION_SETTING
-from kairos_engine_k3s.release import FIRST_BUILD, RELEASES, assets_of, parse_version
+from kairos_engine_k3s.release import (
+    CHANNELS,
+    FIRST_BUILD,
+    RELEASES,
+    assets_of,
+    channel_url,
+    checked_mirror_url,
+    checked_version,
+    parse_version,
+)
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.errors import disk_errors
@@ -34,6 +45,7 @@ class K3sUpgrader(BinaryUpgrader):
 
     engine = "k3s"
     url = RELEASES
+    mirror_variables = ("KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL")
     programs = ("k3s",)
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
@@ -51,6 +63,21 @@ class K3sUpgrader(BinaryUpgrader):
         super().__init__(disk, home, arguments=arguments, mirror=mirror)
         self._source = source
         self._assets = assets_of(platform.machine())
+
+    def release_name(self, version: str) -> str:
+        with suppress(ValueError):
+            if name := checked_version(version):  # also that of a release candidate
+                return name
+        return super().release_name(version)
+
+    def channel_release(self, channel: str, mirror: str = "") -> str:
+        from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - an agent loads no HTTP client
+
+        try:
+            url = channel_url(checked_mirror_url(mirror) or CHANNELS, channel)
+        except ValueError as error:
+            raise EngineError(f"cannot use the mirror of the channels: {error}") from None
+        return Downloader(threading.Event()).channel(url, "Check the channel's name and its URL.")
 
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         assets = assets_of("armv7l" if architecture == "arm" else architecture)

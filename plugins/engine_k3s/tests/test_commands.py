@@ -36,6 +36,14 @@ def test_a_release_for_another_cpu_is_downloaded_once(releases: Releases, tmp_pa
     assert ((tmp_path / IMAGES).read_bytes(), len(releases.asked_for(IMAGES))) == (b"images", 1)
 
 
+@pytest.mark.parametrize("wish", ["1.99", "v1.99", "stable"])
+def test_a_minor_version_or_a_channel_is_downloaded(releases: Releases, tmp_path: Path, wish: str) -> None:
+    releases.files |= {"/v1.99": VERSION.encode(), "/stable": VERSION.encode()}
+    words = ["k3s", "download", wish, str(tmp_path), "--arch=arm64", "--json"]
+    result = CliRunner().invoke(kairos, words, env={f"KAIROS_K3S{each}_URL": releases.url for each in ("", "_CHANNEL")})
+    assert (json.loads(result.stdout)["version"], (tmp_path / IMAGES).read_bytes()) == (VERSION, b"images")
+
+
 @pytest.mark.parametrize("name", ["k3s-arm64", IMAGES])
 def test_a_damaged_download_fails_the_command_and_is_deleted(releases: Releases, tmp_path: Path, name: str) -> None:
     releases.files[f"{PLACE}/{name}"] = b"damaged"

@@ -79,6 +79,14 @@ class KubeadmUpgrader(BinaryUpgrader):
         self._node_name = node_name
         self._expecting_restart = expecting_restart
 
+    def channel_release(self, channel: str, mirror: str = "") -> str:
+        """Read stable.txt, or such as stable-1.34.txt. Source: kubeadm, cmd/kubeadm/app/util/version.go."""
+        from kairos_sdk.host.download import Downloader  # noqa: PLC0415 - an agent loads no HTTP client
+
+        label = re.sub(r"^v(?=[0-9])", "stable-", channel)
+        answer = Downloader("Kubernetes").read(f"{mirror or self.url}/{label}.txt", "Check the channel's name.")
+        return self.release_name(answer.decode(errors="replace")[:64])
+
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         places = {name: f"{version}/bin/linux/{architecture}/{name}" for name in self.programs}
         return [ReleaseFile(name=name, path=path, checksums=f"{path}.sha256") for name, path in places.items()]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -11,6 +12,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_core import Upgrader, keep_old_names, load_engine
+from kairos_fleet.client.install_settings import releases_for
 from kairos_fleet.client.kubernetes_release import ReleaseSource
 from kairos_fleet.client.release_images import ImageNeeds, with_further_images
 from kairos_fleet.client.release_upload import architectures_of, describe_release, get_release, upload_release
@@ -25,14 +27,16 @@ from kairos_fleet.definition.kubernetes_target import (
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
-from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
+from kairos_sdk.engine.release_choice import ReleaseChooser, UnknownVersionError
+from kairos_sdk.engine.release_names import is_older
 from kairos_sdk.errors import OperationError
+from kairos_sdk.host.download import DownloadError
 from kairos_sdk.host.kept_downloads import download_directory
 
 
 @click.command(cls=RolloutCommand)
 @click.argument("version", required=False)
-@click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the engine's releases.")
+@click.option("--from", "place", metavar="DIRECTORY|URL", help="Get the files here, not from the cluster's mirror.")
 @click.option("--images", is_flag=True, help="Send the container images too. Implied if machines got theirs as a file.")
 @click.option("--no-images", is_flag=True, help="Do not imply --images, because all machines reach a registry.")
 @click.option("--backup/--no-backup", default=True, show_default=True, help="Take a backup first.")
@@ -44,17 +48,18 @@ def kubernetes(
 ) -> None:
     """Upgrade Kubernetes to VERSION: the masters one at a time, then the workers.
 
-    A directory from `kairos fetch` implies the version, and brings its container images.
+    VERSION may be a minor version, such as v1.36, or a channel, such as stable. The files come from the cluster's
+    mirror, or else from the engine's releases. A directory from `kairos fetch` implies the version, and brings its
+    container images.
     """
-    if version is None and place is None:
+    if not (version or place):
         raise click.UsageError("give a VERSION, or --from DIRECTORY.")
     is_implied = not (options.pop("no_images", False) or images)
     client = RolloutClient(ApiClient(api))
     machines = client.machines()
     upgrader = _upgrader_of([each for each in machines if each.is_master])
-    version = upgrader.release_name(version or _version_in(place or "", upgrader))
-    if problems := cluster_problems(machines, version):
-        raise FleetError(f"nothing was changed, because {version} does not fit this cluster. {'. '.join(problems[:5])}")
+    releases = releases_for(client, upgrader, version, place)
+    version = _version_for(version, place, releases, client)
     has_database = client.api.status().get("has_external_datastore") is True
     needs = ImageNeeds.read(client.api, machines)
     is_optional = is_implied and bool(needs.needing) and not needs.offline
@@ -63,7 +68,7 @@ def kubernetes(
         click.echo(f"{needs.explain()}.", err=True)
     current = (Definition.from_json(client.definition) or Definition()).kubernetes
     with download_directory(f"{upgrader.engine} {version}") as downloads:
-        source = ReleaseSource(place or upgrader.url, downloads)
+        source = ReleaseSource(releases.place, downloads)
         architectures = architectures_of(machines)
         try:
             target, files = get_release(source, upgrader, version, architectures, images=images)
@@ -94,18 +99,31 @@ def kubernetes(
         client.start(proposal, Options(**options))
 
 
-def _version_in(place: str, upgrader: Upgrader) -> str:
-    path = local_path(place)
-    if path and not path.is_dir():
-        raise FleetError(f"{place} is not a directory. Is the disk mounted?")
-    if path:
-        directory = ReleaseDirectory(path)
-        if version := directory.version(upgrader):
-            return version
-        directory.verify()  # an interrupted `kairos fetch` has left no version
-    raise click.UsageError(
-        f"cannot tell which version to take from {'that URL' if path is None else path}. Give a VERSION."
-    )
+def _version_for(wish: str | None, place: str | None, releases: ReleaseChooser, client: RolloutClient) -> str:
+    """Return the release for a wish, if the cluster may change to it. Raises KairosError."""
+    try:
+        choice = releases.choose(wish)
+    except UnknownVersionError as error:
+        raise click.UsageError(f"{error}. Give a VERSION.") from None
+    except DownloadError as error:
+        raise FleetError(f"{str(error).rstrip('.')}. Alternatively, give an exact version") from None
+    version = choice.version
+    machines = client.machines()
+    present = max((each.kubernetes for each in machines if each.is_master), key=sort_key)
+    if choice.origin and is_older(version, present):
+        client.remember_version(present)  # another computer may have upgraded the cluster
+        advice = "Give a newer version"
+        if place and not wish:
+            advice = f"Where there is internet access, run kairos fetch on it with --kubernetes-version {present}"
+        raise FleetError(
+            f"nothing was changed, because {choice.origin} has {version}, which is older than the cluster's "
+            f"{present}. {advice}"
+        )
+    options = f" --from {shlex.quote(place)}" if place else ""
+    if problems := cluster_problems(machines, version, options=options):
+        lines = "".join(f"\n  {each}" for each in problems[:5])
+        raise FleetError(f"nothing was changed, because {version} does not fit this cluster:{lines}")
+    return version
 
 
 def _upgrader_of(masters: Sequence[Machine]) -> Upgrader:

@@ -10,6 +10,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_core import PeerId, Upgrader, load_engine
 from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.install_settings import releases_for
 from kairos_fleet.client.kubernetes_release import LocalFile, ReleaseSource
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.definition.kubernetes_target import (
@@ -29,7 +30,7 @@ Files = Mapping[str, Mapping[str, LocalFile]]
 
 
 def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Target:
-    """Get a release from `place` or the engine's server, and store it where the machines can fetch it.
+    """Get a release from `place`, the cluster's mirror or the engine's server, and store it for the machines.
 
     Return the release with its files. Raises KairosError.
     """
@@ -37,7 +38,7 @@ def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Ta
     if upgrader is None:
         raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
     with download_directory(f"{wanted.engine} {wanted.version}") as downloads:
-        source = ReleaseSource(place or upgrader.url, downloads)
+        source = ReleaseSource(releases_for(client, upgrader, wanted.version, place).place, downloads)
         version = upgrader.release_name(wanted.version)
         architectures = architectures_of([each for each in client.machines() if each.is_alive])
         target, files = get_release(source, upgrader, version, architectures, images=False)

@@ -31,6 +31,7 @@ from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.summary import Status, Summary, exit_advice
+from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 from kairos_sdk.transfers.meter import WAITING
 
@@ -184,6 +185,7 @@ class RolloutClient:
         order = replace(order_for(proposal, batches, source), ignore_budgets=options.ignore_budgets)
         if is_undo:
             self.amend(order, UNDO_PRIORITY)
+            self._remember(order)
         elif Signer.signed_values(self.api, self._prefix).get(order.kind) == replaced:
             self.sign(order)
         else:  # the plan is based on an outdated state
@@ -218,6 +220,16 @@ class RolloutClient:
     def sign(self, order: Order) -> None:
         """Sign an order, which replaces the last one of its kind."""
         Signer.require(self.api, "start a rollout").set_value(f"{self._prefix}{order.kind}", order.to_json())
+        self._remember(order)
+
+    def remember_version(self, version: str) -> None:
+        """Save the cluster's version of Kubernetes on this computer, for `kairos fetch`."""
+        status = self.api.status()
+        remember_version(status.get("network_hash", ""), status["network_id"], version)
+
+    def _remember(self, order: Order) -> None:
+        if order.kind == KUBERNETES:
+            self.remember_version(order.target["version"])
 
     def amend(self, order: Order, priority: int) -> None:
         """Update a rollout's signed order, unless another operator has changed the order since this command read it."""

@@ -94,8 +94,8 @@ def is_within_skew(version: str | None, master: str, *, is_master: bool) -> bool
     return own is not None and theirs is not None and 0 <= theirs - own <= (0 if is_master else MAX_KUBELET_LAG)
 
 
-def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> str:
-    """Return why a master must not change from one minor version to another, or ""."""
+def step_problem(installed: str, version: str, minor_upgrade_problem: str, *, options: str = "") -> str:
+    """Return why a master must not change from one minor version to another, or "". `options` end its advice."""
     own = minor_of(installed)
     wanted = minor_of(version)
     if own is None or wanted is None:
@@ -106,11 +106,12 @@ def step_problem(installed: str, version: str, minor_upgrade_problem: str) -> st
             "before the upgrade, and lose all later changes: kairos rollout undo"
         )
     if wanted > own + 1:
-        return f"it has {installed}, and a master must not skip a minor version. Upgrade to 1.{own + 1} first"
+        command = f"kairos upgrade kubernetes v1.{own + 1}{options}"
+        return f"it has {installed}, and a master must not skip a minor version. First run: {command}"
     return minor_upgrade_problem if wanted > own else ""
 
 
-def cluster_problems(machines: Sequence[Machine], version: str) -> list[str]:
+def cluster_problems(machines: Sequence[Machine], version: str, *, options: str = "") -> list[str]:
     """Return the reasons why a cluster must not be upgraded to a version; each starts with a machine's name."""
     problems = []
     wanted = minor_of(version) or 0
@@ -118,7 +119,7 @@ def cluster_problems(machines: Sequence[Machine], version: str) -> list[str]:
         own = minor_of(each.kubernetes)
         problem = ""
         if each.is_master:
-            problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem)
+            problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem, options=options)
             if not problem and sort_key(each.kubernetes) > sort_key(version):
                 problem = f"it has the newer {each.kubernetes}. To undo the last patch upgrade: kairos rollout undo"
         elif own is not None and wanted - own > MAX_KUBELET_LAG:
