@@ -22,8 +22,9 @@ from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
+from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
-from kairos_sdk.engine.release_names import release_name
+from kairos_sdk.engine.release_names import is_older, release_name
 from kairos_sdk.host.files import replacing
 from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.trees import delete_tree
@@ -202,7 +203,9 @@ class BinaryUpgrader(Upgrader):
         target = self.disk.path(directory)
         with datastore_errors("provide the container images"):
             versions = [each.name for each in self._images.glob("*")]
-            wanted = [each for each in versions if each == record.version or each != record.previous]
+            # The archive of an earlier version could replace an image by its earlier build.
+            staged = [each for each in versions if each != record.previous and not is_older(each, record.version)]
+            wanted = [each for each in versions if each == record.version or each in staged]
             provided = {path for version in wanted for path in self._import(version, target)}
             if record.version and self._archives(record.version):  # otherwise older images are better than none
                 for other in set(target.glob(f"{_IMAGES}*")) - provided:
@@ -214,9 +217,11 @@ class BinaryUpgrader(Upgrader):
         paths = []
         for name, archive in self._archives(version).items():
             path = directory / f"{_IMAGES}{version}-{name}"
-            if name in changed or not path.exists():
-                _link_or_copy(archive, path)
-            paths.append(path)
+            copy = None if name in changed else current_copy(archive, path)
+            if copy is None:
+                _link_or_copy(archive, draft_path(path))
+                copy = put_copy(archive, path)
+            paths.append(copy)
         return paths
 
     def remove(self) -> None:
@@ -333,13 +338,13 @@ def _copy_whole(source: Path, path: Path, mode: int) -> None:
     sync_to_disk(path.parent, path.parent.parent)
 
 
-def _link_or_copy(archive: Path, path: Path) -> None:
+def _link_or_copy(archive: Path, draft: Path) -> None:
+    draft.parent.mkdir(parents=True, exist_ok=True)
+    draft.unlink(missing_ok=True)
     try:
-        with replacing(path) as draft:
-            os.link(archive, draft)
-        sync_to_disk(path.parent)
+        os.link(archive, draft)
     except OSError:  # another file system
-        _copy_whole(archive, path, 0o600)
+        _copy_whole(archive, draft, 0o600)
 
 
 def _link_over(source: Path, target: Path) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 from kairos_core import EngineError
 from kairos_engine_k3s.launch import IMPORT_CACHE
 from kairos_engine_k3s.release import Assets, parse_sums
+from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.release_directory import IMAGE_PREFIX, ReleaseDirectory
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.partial_download import InvalidReleaseError, check_disk_space
@@ -84,15 +85,21 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
 
     An archive of the same name that the administrator put there is kept. Raises EngineError.
     """
-    target = f"{data_directory}/agent/images/{archive.name}"
+    directory = f"{data_directory}/agent/images"
+    first = f"{directory}/{archive.name}"
     ours = disk.state().images
-    path = disk.path(target)
+    path = disk.path(first)
     with _import_errors(archive, path):
-        if path.exists() and (ours != target or _is_same(archive, path)):
+        if path.exists() and ours != first:
             return
-        draft = _draft_for(archive, path, assets, stopped)
-        disk.remember(images=target, running="")  # k3s imports when it starts
-        draft.replace(path)
+        copy = current_copy(archive, path)
+        if copy is None:
+            copy_verified(archive, draft_path(path), assets, stopped)
+            disk.remember(images=first, running="")  # k3s imports when it starts
+            copy = put_copy(archive, path)
+    target = f"{directory}/{copy.name}"
+    if disk.state().images != target:
+        disk.remember(images=target)
     if ours and ours != target:
         disk.remove(ours)
 
@@ -103,18 +110,10 @@ def copy_further_images(
     """Copy one of `further_images_in` to the k3s import directory, unless it is there. Raises EngineError."""
     path = disk.path(f"{data_directory}/agent/images/kairos-{archive.name}")
     with _import_errors(archive, path):
-        if not (path.exists() and _is_same(archive, path)):
-            draft = _draft_for(archive, path, assets, stopped)
+        if current_copy(archive, path) is None:
+            copy_verified(archive, draft_path(path), assets, stopped)
             disk.remember(running="")
-            draft.replace(path)
-
-
-def _draft_for(archive: Path, path: Path, assets: Assets, stopped: threading.Event) -> Path:
-    draft = path.with_name(f".{path.name}.new")
-    copy_verified(archive, draft, assets, stopped)
-    times = archive.stat()
-    os.utime(draft, ns=(times.st_atime_ns, times.st_mtime_ns))
-    return draft
+            put_copy(archive, path)
 
 
 @contextlib.contextmanager
@@ -122,7 +121,7 @@ def _import_errors(archive: Path, path: Path) -> Iterator[None]:
     try:
         yield
     except OSError as error:
-        _discard(path.with_name(f".{path.name}.new"))
+        _discard(draft_path(path))
         raise EngineError(
             f"cannot put {archive} into {path.parent}: {error.strerror}. Is the directory read-only?"
         ) from None
@@ -131,18 +130,10 @@ def _import_errors(archive: Path, path: Path) -> Iterator[None]:
 def enable_import_cache(data_directory: str, disk: Disk) -> None:
     """Let k3s skip the archives that it has already imported, and not import them before each start of its kubelet.
 
-    k3s fills the file, but never creates it. It imports an archive again if its size or mtime changes. Source: k3s,
-    pkg/agent/containerd/watcher.go.
+    k3s fills the file, but never creates it. Source: k3s, pkg/agent/containerd/watcher.go.
     """
     with contextlib.suppress(OSError):  # without the file, k3s only starts more slowly
         disk.path(f"{data_directory}/{IMPORT_CACHE}").touch(0o600, exist_ok=False)
-
-
-def _is_same(archive: Path, copy: Path) -> bool:
-    """Return True if two archives have the same size and mtime. k3s uses the same test to skip an import."""
-    one = archive.stat()
-    other = copy.stat()
-    return (one.st_size, one.st_mtime_ns) == (other.st_size, other.st_mtime_ns)
 
 
 def _expected(file: Path, assets: Assets) -> str | None:
