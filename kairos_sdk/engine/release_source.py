@@ -21,7 +21,7 @@ from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.text import clean
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["LARGEST", "LARGEST_CHECKSUMS", "TIMEOUTS", "LocalFile", "ReleaseSource"]
+__all__ = ["LARGEST", "LARGEST_CHECKSUMS", "TIMEOUTS", "LocalFile", "ReleaseSource", "forms_of"]
 
 TIMEOUTS = Timeouts(silence=30.0, total=math.inf, pauses=())
 """The administrator watches the download, and can interrupt or repeat it."""
@@ -98,14 +98,14 @@ class ReleaseSource:
     def has(self, file: ReleaseFile, architecture: str) -> bool:
         """Return True if the source is a directory that contains the file."""
         directory = self.directory
-        return directory is not None and any(directory.find(each.path, architecture) for each in _forms(file))
+        return directory is not None and any(directory.find(each.path, architecture) for each in forms_of(file))
 
     def offered(self, file: ReleaseFile, architecture: str) -> ReleaseFile:
         """Return a file as the source has it: an archive of images may be compressed in another way."""
         if self.directory:
-            return next((each for each in _forms(file) if self.directory.find(each.path, architecture)), file)
+            return next((each for each in forms_of(file) if self.directory.find(each.path, architecture)), file)
         listed = parse_checksums(self.checksums(file, architecture))
-        return next((each for each in _forms(file) if PurePosixPath(each.path).name in listed), file)
+        return next((each for each in forms_of(file) if PurePosixPath(each.path).name in listed), file)
 
     def checksums(self, file: ReleaseFile, architecture: str) -> bytes:
         """Return the content of the release's file with the checksum of `file`. A directory may lack it."""
@@ -184,7 +184,7 @@ class ReleaseSource:
         return f"{self._place}/{quote(path)}"
 
 
-def _forms(file: ReleaseFile) -> Iterator[ReleaseFile]:
+def forms_of(file: ReleaseFile) -> Iterator[ReleaseFile]:
     """Yield a file, and for a compressed archive of images also its other forms."""
     yield file
     if file.is_images and file.path.endswith(best := _ARCHIVE_SUFFIXES[0]):

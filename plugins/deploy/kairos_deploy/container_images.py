@@ -32,6 +32,17 @@ _REFERENCE = re.compile(
 )
 """Source: the grammar in github.com/distribution/reference."""
 
+_NO_SUCH_CPU = re.compile("no image found in (manifest list|image index)|no matching manifest|no match for platform")
+"""What skopeo and Podman, Docker, and Docker with containerd's store say if a list of CPUs lacks the wanted one."""
+
+
+class MissingImageError(DeployError):
+    """No program has delivered an image."""
+
+
+class OtherCpuError(MissingImageError):
+    """An image exists, but not for the wanted CPU."""
+
 
 def full_name(image: str) -> str:
     """Return the name under which a kubelet looks for an image, with its registry and tag. Raises DeployError."""
@@ -57,14 +68,17 @@ def installed_programs() -> list[str]:
 
 
 def save_image(image: str, arch: str, directory: Path) -> Path:
-    """Save an image from its registry, or else from Podman's or Docker's store. Raises DeployError."""
+    """Save an image from its registry, or else from Podman's or Docker's store. Raises MissingImageError."""
     click.echo(f"Downloading {image} for {arch}", err=True)
     file = directory / archive_name(image)
     reasons: dict[str, str] = {}
+    has_other_cpu = False
     for program, commands, is_stored in _attempts(image, arch, file):
         file.unlink(missing_ok=True)
         problem = next(filter(None, map(_run, commands)), "")
+        has_other_cpu |= bool(_NO_SUCH_CPU.search(problem))
         if not problem and arch not in (found := _architectures_in(file)):
+            has_other_cpu |= bool(found)
             problem = reasons[program] = f"the image is only for {', '.join(found) or 'an unknown CPU'}"
         if not problem:
             if is_stored:
@@ -72,7 +86,10 @@ def save_image(image: str, arch: str, directory: Path) -> Path:
             return file
         reasons.setdefault(program, problem)
     said = " ".join(f"{program}: {reason.rstrip('.')}." for program, reason in reasons.items())
-    raise DeployError(f"cannot get the image {image} for {arch}. {said or 'Install skopeo, Podman or Docker.'}")
+    message = f"cannot get the image {image} for {arch}. {said or 'Install skopeo, Podman or Docker.'}"
+    if has_other_cpu:
+        raise OtherCpuError(message)
+    raise MissingImageError(message)
 
 
 def _attempts(image: str, arch: str, file: Path) -> Iterator[tuple[str, list[list[str]], bool]]:

@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import platform
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +19,10 @@ from kairos_core import ConfigError, Upgrader, load_engine
 from kairos_deploy.archives import checked_release, release_options
 from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import ConfigFile, default_path
-from kairos_deploy.container_images import archive_name, full_name, installed_programs, save_image
+from kairos_deploy.container_images import MissingImageError, full_name, installed_programs
 from kairos_deploy.facts import ARCHITECTURES
 from kairos_deploy.fetched_directory import DirectoryWriter
+from kairos_deploy.fetched_images import ImageFetcher, without_deleted_images
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.processes import DeployError, own_command
 from kairos_deploy.restic_supply import fetch_restic
@@ -29,7 +30,7 @@ from kairos_sdk.engine.cluster_versions import remembered_version
 from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.engine.release_directory import Summary
 from kairos_sdk.engine.release_names import is_older
-from kairos_sdk.engine.release_source import ReleaseSource
+from kairos_sdk.engine.release_source import ReleaseSource, forms_of
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.host.releases import Release
@@ -57,6 +58,12 @@ class Request:
     channel_url: str | None
     release: Release | None
     without: tuple[str, ...]
+
+    @property
+    def needed_images(self) -> set[str]:
+        """The full names of the images that the cluster's file needs, such as that of kube-vip."""
+        sections = self.config.summary.settings.values() if self.config else ()
+        return {full_name(image) for section in sections for image in getattr(section, "container_images", ())}
 
     def setting(self, key: str) -> str:
         """Return a key of the `install` section in the cluster's file, or ""."""
@@ -104,8 +111,8 @@ def fetch(directory: Path, path: Path | None, **given: Any) -> None:
     DIRECTORY gets Kairos with this computer's plugins, Kubernetes with its container images, restic, and the image of
     kube-vip if the cluster's file uses it. At the site, give it to deploy, upgrade or restore with --from.
 
-    Running the command again continues an interrupted run, repairs the directory, and adds to it. Images are
-    downloaded with skopeo, Podman or Docker.
+    Running the command again continues an interrupted run, repairs the directory, and adds to it. To leave out an
+    image, delete its files first. Images are downloaded with skopeo, Podman or Docker.
     """
     release = checked_release(given.pop("release"), given.pop("release_key"))
     request = Request(config=ConfigFile.read(path or default_path()), release=release, **given)
@@ -116,29 +123,39 @@ def fetch(directory: Path, path: Path | None, **given: Any) -> None:
 
 
 def _fetch(writer: DirectoryWriter, request: Request) -> None:
-    upgrader = _upgrader_for(request)
+    named = sorted(set(map(full_name, request.images)))
     earlier = writer.summary()
+    upgrader = _upgrader_for(request, earlier)
+    if earlier:
+        earlier = without_deleted_images(writer, earlier, {*named, *request.needed_images})
     settings = request.config.install if request.config else None
     releases = ReleaseChooser(upgrader, settings, mirror=request.url, channel_url=request.channel_url)
     summary = _plan(request, upgrader, releases, earlier)
-    # The tag of an image may have moved, but a run that continues another one keeps what that has saved.
-    outdated = set(map(full_name, request.images)) if writer.is_complete else set()
+    was_complete = writer.is_complete
     with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
+        images = ImageFetcher(writer, earlier, summary.architectures, scratch)
         kairos = KairosSupply(request.release, request.without, scratch)
-        source = ReleaseSource(releases.place, scratch, on_download=announce_download, option="--k3s-url")
         for arch in summary.architectures:
-            _fetch_kubernetes(writer, source, upgrader, summary.version, arch)
+            if request.version or not _has_kubernetes(writer, upgrader, summary.version, arch):
+                source = ReleaseSource(releases.place, scratch, on_download=announce_download, option="--k3s-url")
+                _fetch_kubernetes(writer, source, upgrader, summary.version, arch)
             asyncio.run(kairos.prepare(arch))
             archive = kairos.archive_for(arch)
             writer.add(f"kairos-{archive.build.rpartition('-')[0] or archive.build}-linux-{arch}.tar.gz", archive.path)
             if restic := asyncio.run(fetch_restic(request.config, arch, scratch, writer.restic(arch))):
                 writer.add(restic.name, restic)
-            for image in summary.images:
-                name = f"{arch}/{archive_name(image)}"
-                if image in outdated or not writer.is_intact(name):
-                    saved = save_image(image, arch, scratch)
-                    writer.add(name, saved)
-                    saved.unlink()
+        for image in sorted(set(summary.images) - set(named)):
+            if image in request.needed_images:
+                images.add(image)
+            else:
+                images.repair(image)
+        try:
+            for image in named:
+                images.renew(image)
+        except MissingImageError:
+            if was_complete:  # a mistyped name must not make the directory unusable
+                writer.finish(replace(summary, images=tuple(filter(images.has, summary.images))))
+            raise
         size = format_size(writer.finish(summary))
     cpus = " and ".join(summary.architectures)
     click.echo(f"{writer.path} has Kairos and {summary.engine} {summary.version} for {cpus} machines ({size}).")
@@ -147,13 +164,13 @@ def _fetch(writer: DirectoryWriter, request: Request) -> None:
     click.echo(f"At the site: {own_command(f'deploy --from {shlex.quote(str(writer.path))} USER@HOST...')}")
 
 
-def _upgrader_for(request: Request) -> Upgrader:
+def _upgrader_for(request: Request, earlier: Summary | None) -> Upgrader:
     config = request.config
     if config and request.engine not in (None, config.summary.engine):
         raise ConfigError(
             f"--engine is {request.engine}, but {config.path} has {config.summary.engine}. Omit the option."
         )
-    engine = config.summary.engine if config else request.engine or "k3s"
+    engine = config.summary.engine if config else request.engine or (earlier.engine if earlier else "k3s")
     upgrader = load_engine(engine).upgrader()
     if upgrader is None:
         raise DeployError(f"the engine {engine} does not name the files of its releases, so they cannot be fetched.")
@@ -169,9 +186,7 @@ def _plan(request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlie
     architectures = architectures or {ARCHITECTURES.get(platform.machine().lower(), "")}
     if not architectures <= set(ARCHITECTURES.values()):
         raise click.UsageError("give the CPU of the machines: --arch amd64 or --arch arm64.")
-    sections = request.config.summary.settings.values() if request.config else ()
-    needed = [image for section in sections for image in getattr(section, "container_images", ())]
-    images = sorted(set(map(full_name, (*needed, *request.images, *(earlier.images if earlier else ())))))
+    images = sorted({*request.needed_images, *map(full_name, (*request.images, *(earlier.images if earlier else ())))})
     if request.images and not installed_programs():
         raise DeployError("--image needs skopeo, Podman or Docker on this computer. Install one of them.")
     of_engine = earlier if earlier and earlier.engine == upgrader.engine else None
@@ -216,6 +231,14 @@ def _cluster_of(config: ConfigFile | None) -> str:
     if config is None:
         return ""
     return hashlib.sha256(f"{config.summary.network} {config.install.version}".encode()).hexdigest()[:16]
+
+
+def _has_kubernetes(writer: DirectoryWriter, upgrader: Upgrader, version: str, arch: str) -> bool:
+    """Return True if a release needs no repair. Its server may be gone, or known only to the first run."""
+    return all(
+        writer.is_intact(file.checksums) and any(writer.is_intact(each.path) for each in forms_of(file))
+        for file in upgrader.release_files(version, arch)
+    )
 
 
 def _fetch_kubernetes(

@@ -129,6 +129,12 @@ def test_a_later_run_keeps_the_version_and_does_not_bring_back_a_deleted_one(hom
         assert (home.check().summary().version, (home.stick / OLD).exists()) == (NEW, False)
 
 
+def test_a_later_run_needs_no_server_for_the_version_that_it_has(home):
+    home.fetch("--arch=arm64")
+    home.server.files.clear()
+    assert f"has Kairos and k3s {OLD}" in home.fetch()
+
+
 def test_a_later_run_does_not_follow_a_channel_that_has_moved(home):
     home.config.write_text(
         f"{new_cloud_config(1)}\nk3s:\n  install: {{url: {home.server.url}, channel_url: {home.server.url}}}\n"
@@ -293,6 +299,77 @@ def test_the_image_of_kube_vip_and_the_named_ones_are_saved_for_the_right_cpu(ho
     if program == "podman":
         del home.server.files["/v2/shop/manifests/1"]
         assert "this is podman's own copy" in home.fetch(f"--image={registry}/shop:1")
+
+
+@pytest.fixture
+def registry(home, monkeypatch):
+    return install_only("skopeo", home, monkeypatch)
+
+
+def images_in(home):
+    directory = home.check()
+    return {arch: [names_in(each)[0].partition("/")[2] for each in directory.images(arch)] for arch in PROGRAMS}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("has_index", [False, True])
+def test_an_image_for_one_cpu_is_saved_for_that_one_and_not_asked_for_again(home, registry, has_index):
+    publish_image(home.server, "sensor", "1", "arm64")
+    if has_index:
+        list_cpus(home.server, "/v2/sensor/manifests", "1", "arm64")
+    printed = home.fetch("--arch=amd64", "--arch=arm64", f"--image={registry}/sensor:1")
+    assert "sensor:1 does not exist for amd64" in printed
+    home.server.asked.clear()
+    home.fetch()
+    assert (images_in(home), home.server.asked) == ({"amd64": [], "arm64": ["sensor:1"]}, [])
+
+
+def list_cpus(server, manifests, tag, arch):
+    """Let a tag name an index whose only entry is its image."""
+    content, kind = server.files[f"{manifests}/{tag}"], server.content_types[f"{manifests}/{tag}"]
+    digest = f"sha256:{hashlib.sha256(content).hexdigest()}"
+    entry = {
+        "mediaType": kind,
+        "digest": digest,
+        "size": len(content),
+        "platform": {"architecture": arch, "os": "linux"},
+    }
+    index = {"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": [entry]}
+    server.files |= {f"{manifests}/{digest}": content, f"{manifests}/{tag}": json.dumps(index).encode()}
+    server.content_types |= {f"{manifests}/{digest}": kind, f"{manifests}/{tag}": index["mediaType"]}
+
+
+@pytest.mark.system
+def test_an_image_that_is_gone_does_not_block_the_directory(home, registry):
+    for tag in "123":
+        publish_image(home.server, "shop", tag, "arm64")
+    home.fetch("--arch=arm64", f"--image={registry}/shop:1", f"--image={registry}/shop:2")
+    as_written_by_0_7_0(home)
+    deleted, damaged = home.check().images("arm64")
+    deleted.unlink()
+    damaged.write_text("damaged")
+    del home.server.files["/v2/shop/manifests/2"]
+    printed = home.fetch("--arch=amd64")
+    assert f"Leaving out {registry}/shop:1" in printed
+    assert f"Warning: cannot get the image {registry}/shop:2 for arm64" in printed
+    damaged.unlink()
+    assert images_in(home) == {"amd64": [], "arm64": []}
+
+    with pytest.raises(DeployError, match="typo:1"):
+        home.fetch(f"--image={registry}/shop:3", f"--image={registry}/typo:1")
+    assert (images_in(home)["arm64"], home.check().summary().images) == (["shop:3"], (f"{registry}/shop:3",))
+
+
+@pytest.mark.system
+def test_a_named_image_is_downloaded_again_after_an_interrupted_run(home, registry):
+    publish_image(home.server, "shop", "1", "arm64")
+    home.fetch("--arch=arm64", f"--image={registry}/shop:1")
+    del home.server.files["/v1.34.99%2Bk3s1/k3s-airgap-images-arm64.tar.zst"]
+    with pytest.raises(KairosError, match="cannot download"):
+        home.fetch("--k3s-version", NEW)
+    home.server.asked.clear()
+    home.fetch(f"--image={registry}/shop:1")
+    assert home.server.asked_for("/manifests/1")
 
 
 class Remote(Connection):
