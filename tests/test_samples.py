@@ -23,9 +23,10 @@ IN_VIRTUAL_TIME = (
 IN_SYSTEM_TESTS = {
     "docs/how-to/adopt-k3s.md": "tests/system/deploy/test_adoption.py",
     "docs/how-to/deploy.md": "tests/system/deploy/test_deploy.py",
+    "docs/how-to/without-internet.md": "plugins/deploy/tests/test_fetch.py",
     "docs/how-to/test-a-cluster.md": "tests/system/kubernetes/test_kubernetes_smoke.py",
 }
-"""The samples that need SSH or real pods, and the tests that check them."""
+"""The samples that need SSH, a server or real pods, and the tests that check them."""
 
 NOTICED = 30.0
 """Seconds after which every machine knows of a change."""
@@ -35,7 +36,7 @@ async def type_the_commands(lab, commands):
     """Return the output for each page, from three machines that lose a worker for a while, and then their master."""
     readme, tutorial, upgrade, status, troubleshooting, lost_master = commands
     k3s = FakeK3s()
-    install_fake_k3s(lab.programs, version=k3s.first_version)
+    install_fake_k3s(lab.programs, version="v1.36.1+k3s1")
     laptop = Agent(await lab.add("laptop"))
     cluster = LabFleet(lab, laptop, Network.new(1, operator=True))
     config = cluster.network.cloud_config(vpn={"create": False})  # virtual time has no VPN
@@ -52,7 +53,7 @@ async def type_the_commands(lab, commands):
     await asyncio.sleep(NOTICED)
     await cluster.kairos("backup", "create")
     printed = [await cluster.kairos(*readme), await cluster.kairos(*tutorial)]
-    release = k3s.release(f"{upgrade[2]}+k3s1", lab.directory / "release")
+    release = k3s.release(f"{upgrade[2]}.3+k3s1", lab.directory / f"{upgrade[2]}.3+k3s1")
     printed.append(await cluster.kairos(*upgrade, f"--from={release}"))
 
     await worker.machine.power_off()

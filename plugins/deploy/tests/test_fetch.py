@@ -19,7 +19,7 @@ from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices
-from kairos_deploy.processes import DeployError
+from kairos_deploy.processes import DeployError, own_command
 from kairos_deploy.ssh import Connection
 
 from kairos_app.cli.token import new_cloud_config
@@ -28,6 +28,7 @@ from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_sdk.engine.release_source import ReleaseSource
 from kairos_testing.releases import served
+from tests.samples import read_sample, require_sample
 
 OLD, NEW = "v1.34.98+k3s1", "v1.34.99+k3s1"
 PROGRAMS = {"amd64": "k3s", "arm64": "k3s-arm64"}
@@ -96,6 +97,13 @@ def test_the_directory_gets_the_files_version_for_each_cpu_with_one_list_of_chec
     for arch, program in PROGRAMS.items():
         names = (program, f"k3s-airgap-images-{arch}.tar.zst", f"sha256sum-{arch}.txt")
         assert {f"{OLD}/{name}" for name in names} | {f"kairos-0.6.0-linux-{arch}.tar.gz"} < set(directory.listed)
+
+
+def test_the_command_prints_what_the_manual_shows(home):
+    page = "docs/how-to/without-internet.md"
+    _, _, directory, *options = read_sample(page)[0].split()
+    printed = home.fetch(*options).replace(str(home.stick), directory)
+    require_sample(page, printed.replace(own_command("deploy"), "kairos deploy"))
 
 
 def test_a_later_run_keeps_the_cpus_and_deletes_nothing(home):

@@ -41,7 +41,7 @@ http.server.ThreadingHTTPServer(("127.0.0.1", 8099), Handler).serve_forever()
 def commands_below(heading):
     """Return the commands between a heading of the page and the next one, for this machine's CPU."""
     section = re.search(rf"(?ms)^#+ {heading}$(.*?)(?=^## |\Z)", PAGE)[1]
-    text = "".join(re.findall(r"(?s)```sh\n(.*?)```", section))
+    text = "".join(map("".join, re.findall(r"(?s)```sh\n(.*?)```|```text\n\$ ([^\n]*\n)", section)))
     return re.sub("a(rm|md)64", ARCH, text).replace("/media/stick", STICK).splitlines()
 
 
@@ -186,7 +186,9 @@ async def deploy_and_upgrade(site, k3s):
         await run(site, test)
 
     gather, *upgrades = commands_below("Upgrade")
-    await fetch(site, re.sub(r"v1\.\S+", new, gather))
+    minor = new.rpartition(".")[0]
+    (site.mirror / minor).write_text(new)
+    await fetch(site, re.sub(r"v1\.\S+", minor, gather), *commands_below("Add container images"))
     for command in upgrades:
         await run(site, command)
     await k3s.check(site, new)
