@@ -104,7 +104,9 @@ class ReleaseChooser:
     def _newest_in_directory(self, minor: str) -> Choice | None:
         """Return None if a channel must answer: the files are on a server, or their directory names no version."""
         path = local_path(self.mirror) if self.mirror else None
-        if path is None or (self._channel_url and not self._is_named):
+        if path is None:
+            return None
+        if not self._is_named and (self._channel_url or not path.is_dir()):  # the mirror may be on the machines
             return None
         versions = sorted(self._directory(path).versions(self._upgrader), key=release_order)
         if matching := [each for each in versions if each.startswith(f"{minor}.")]:

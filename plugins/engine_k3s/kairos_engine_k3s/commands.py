@@ -13,7 +13,7 @@ import click
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import json_option
 from kairos_app.cli.output import print_json, printable
-from kairos_core import EngineError, load_engine
+from kairos_core import EngineError, Upgrader, load_engine
 from kairos_engine_k3s import release
 from kairos_engine_k3s.adoption.commands import adoption
 from kairos_engine_k3s.download import Downloader, Timeouts
@@ -42,10 +42,10 @@ _mirror = _checked_by(release.checked_mirror_url)
 _version_or_channel = _checked_by(lambda wish: channel_name(wish) or release.checked_version(wish))
 
 
-def _choose(wish: str, *, mirror: str = "", channel_url: str = "") -> str:
+def _upgrader() -> Upgrader:
     upgrader = load_engine("k3s").upgrader()
     assert upgrader is not None
-    return ReleaseChooser(upgrader, mirror=mirror, channel_url=channel_url).choose(wish).version
+    return upgrader
 
 
 @click.group(cls=CommandGroup)
@@ -62,7 +62,7 @@ k3s.add_command(adoption)
 @json_option
 def resolve(channel: str, channel_url: str, as_json: bool) -> None:
     """Print the current version of a release CHANNEL (default: stable)."""
-    version = _choose(channel, channel_url=channel_url)
+    version = _upgrader().channel_release(channel, channel_url)
     if as_json:
         print_json({"channel": channel, "version": version})
     else:
@@ -83,7 +83,7 @@ def download(version: str, directory: Path, *, arch: str, url: str, check: bool,
     k3s.install.source. An interrupted download resumes. A DIRECTORY that is named after the version, and has the
     files, needs no server.
     """
-    version = _choose(version, mirror=url)
+    version = ReleaseChooser(_upgrader(), mirror=url).choose(version).version
     assets = release.assets_of(arch.lower())
     downloader = Downloader(threading.Event(), _QUICK if check else None)
     kept = "" if check else _kept_checksums(directory, version, assets)
