@@ -4,9 +4,10 @@ from statistics import fmean, median
 
 import pytest
 
-from kairos_sdk.system.delay_control import LEAST_RATE, MEMORY, DelayControl
+from kairos_sdk.system.delay_control import LEAST_RATE, MEMORY, SHARED_TIME, DelayControl
 
 TICK = 0.02
+BUFFER = 2.0  # seconds
 BOOT_INTERVAL = 3.3  # each connection is on a machine with its own monotonic clock
 
 
@@ -35,7 +36,9 @@ class Uplink:
             seen = self.history[max(0, len(self.history) - 1 - round(round_trip / TICK))]
             for number, (control, flight) in enumerate(self.flights.items()):
                 control.measure(seen, flight, self.now + number * BOOT_INTERVAL)
-                if flight > self.congestion_windows[control] / 2:
+                if round_trip > self.round_trip + BUFFER:
+                    self.congestion_windows[control] = 0.7 * flight
+                elif flight > self.congestion_windows[control] / 2:
                     self.congestion_windows[control] *= 1 + TICK / round_trip / 4
                 self.flights[control] = min(control.window, self.congestion_windows[control])
             shares.append(ours / round_trip / self.rate)
@@ -81,15 +84,26 @@ def test_the_queue_shrinks_when_the_line_gets_slower():
     assert line.run(30)[1] < 0.1
 
 
-def test_a_competing_upload_gets_most_of_the_line_but_not_all():
+def test_a_line_that_another_upload_fills_is_shared_and_its_queue_ends_with_that_upload():
     line = busy_line()
     line.foreign = 1.2 * line.rate
-    assert 0.08 < line.run(180)[0] < 0.4
+    assert 0.25 < line.run(180)[0] < 0.6
     line.foreign = 0
     line.run(3 * MEMORY)
     share, queue = line.run(30)
     assert share > 0.9
     assert queue < 0.1
+
+
+def test_a_satellite_link_has_a_short_queue_again_after_another_upload():
+    line = busy_line(3, 0.6)
+    line.foreign = 1.5 * line.rate
+    line.run(60)
+    line.foreign = 0
+    line.run(SHARED_TIME)
+    share, queue = line.run(60)
+    assert share > 0.9
+    assert queue < 0.08 + 0.6 / 4
 
 
 def test_single_late_samples_set_no_limit():
