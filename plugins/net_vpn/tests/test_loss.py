@@ -4,6 +4,7 @@ from kairos_net_vpn.records.loss import (
     INITIAL_LOSS,
     MAX_RETRANSMIT_CREDIT,
     MAX_UNCOUNTED_PROBES,
+    MIN_REPORT_DATAGRAMS,
     QUIET_REPORTS,
     REPORT_INTERVAL,
     RETRANSMIT_SHARE,
@@ -16,13 +17,23 @@ def test_encrypted_chunks_missing_between_two_loss_reports_count_as_lost() -> No
     losses = LossCounter()
     assert not losses.is_due(5.0)
     losses.note(2, 3, 24)
-    assert losses.is_due(5.0)
     assert losses.take(5.0) == (0, 24)
     losses.note(9, 5, 40)
     assert not losses.is_due(5.0 + REPORT_INTERVAL / 2)
     assert losses.is_due(5.0 + REPORT_INTERVAL)
     assert losses.take(5.0 + REPORT_INTERVAL) == (2, 40)
     assert losses.datagrams == 64
+
+
+def test_a_few_datagrams_are_reported_only_after_a_loss() -> None:
+    losses = LossCounter()
+    for counter in range(MIN_REPORT_DATAGRAMS):
+        assert not losses.is_due(10.0 * counter)
+        losses.note(counter, 1, 1)
+    assert losses.is_due(1000.0)
+    losses.take(1000.0)
+    losses.note(MIN_REPORT_DATAGRAMS + 1, 1, 1)
+    assert losses.is_due(1010.0)
 
 
 def test_an_incomplete_encrypted_chunk_counts_as_lost_only_when_reassembly_fails() -> None:

@@ -19,7 +19,7 @@ from kairos_net_vpn.dataplane.tun import Tun
 from kairos_net_vpn.host.offloads import Offloads, has_aes
 from kairos_net_vpn.records.datagrams import SOL_UDP, UDP_SEGMENT, Buffer, ReceiveBuffer
 from kairos_net_vpn.records.drops import VpnDrop
-from kairos_net_vpn.records.loss import INITIAL_LOSS
+from kairos_net_vpn.records.loss import INITIAL_LOSS, MIN_REPORT_DATAGRAMS
 
 
 class NodePath:
@@ -341,7 +341,7 @@ def test_large_datagrams_arrive_intact_after_a_batch_of_small_ones(paths: Any, p
 def test_the_receiver_sends_loss_reports_while_data_flows(paths: Any, packet: Any) -> None:
     one, other = paths
     members = one.node.knows(other.node).peer.loss
-    for _ in range(3):
+    for _ in range(MIN_REPORT_DATAGRAMS + 1):
         one.send(packet(one.node.address, other.node.address))
         other.receive()
         assert one.receive() == []

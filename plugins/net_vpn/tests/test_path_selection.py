@@ -195,6 +195,18 @@ def test_an_unanswered_small_packet_starts_no_mtu_search(mesh: Any, packet: Any)
     assert max(len(datagram) for _, datagram, _ in net.wire.sent[before:]) < 200
 
 
+def test_a_rare_exchange_costs_one_keepalive(mesh: Any, packet: Any) -> None:
+    net = searched_pair(mesh)
+    alice, bob = net.hosts
+    before = len(net.wire.sent)
+    for _ in range(5):
+        for sender, receiver in ((alice, bob), (bob, alice), (alice, bob)):
+            sender.say(receiver, packet(sender.node.address, receiver.node.address))
+            net.wire.run(0.1)
+        net.wire.run(10)
+    assert len(net.wire.sent) - before == 5 * (3 + 1)
+
+
 def test_an_unanswered_large_packet_finds_a_smaller_mtu(mesh: Any, packet: Any) -> None:
     net = searched_pair(mesh)
     alice, bob = net.hosts
