@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup.health import Health
-from kairos_fleet.backup.policy import DAY, WEEK, may_hold_offsite, rank_holders, retained
+from kairos_fleet.backup.policy import DAY, WEEK, may_hold_another, may_hold_offsite, rank_holders, retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize
 
@@ -148,3 +148,25 @@ def test_a_machine_on_a_metered_link_is_the_last_choice_as_a_holder() -> None:
     other = Member(Identity(b"b" * 32).peer_id)
     ranked = rank_holders(Member(MASTER.peer_id), [metered, other], previous=[metered.peer], masters=[other.peer])
     assert ranked == [other, metered]
+
+
+@pytest.mark.parametrize("is_master_metered", [False, True])
+def test_a_metered_link_carries_one_backup_a_day_that_has_a_copy(is_master_metered) -> None:
+    me = Member(MASTER.peer_id, site="home", is_metered=is_master_metered)
+    vans = [Member(PeerId(name * 32), site="road", is_metered=not is_master_metered) for name in (b"a", b"b")]
+    kept: list[Record] = []
+    sent = []
+    for hour in range(72):
+        kept = sorted(retained([*kept, record(hour)], lambda _: True), key=lambda each: each.time, reverse=True)
+        for place, each in enumerate(kept):
+            if not each.holders and (chosen := may_hold_another(me, each, kept, vans)):
+                kept[place] = replace(each, holders=(chosen[0].peer,))
+                sent.append(each.serial)
+    assert sent == [0, 24, 48]
+
+
+def test_a_neighbour_behind_the_same_metered_link_gets_every_backup() -> None:
+    me = Member(MASTER.peer_id, site="boat", is_metered=True)
+    neighbour = Member(PeerId(b"a" * 32), site="boat", is_metered=True)
+    records = [record(1), record(0, holders=(neighbour.peer,))]
+    assert may_hold_another(me, records[0], records, [neighbour]) == [neighbour]
