@@ -81,14 +81,15 @@ def name_of(node):
     return node["metadata"]["name"]
 
 
-async def test_an_idle_worker_only_asks_for_an_empty_list(cluster, kubelet):
-    async with keep_connections():
+@pytest.mark.parametrize(("is_metered", "requests"), [(False, 6), (True, 3)])
+async def test_an_idle_worker_only_asks_for_an_empty_list(cluster, kubelet, is_metered, requests):
+    async with keep_connections(is_metered=is_metered):
         await kubelet.settle()
         cluster.seen.clear()
         for _ in range(6):
             health = await kubelet.after(TRUSTED)
             assert (health.trouble, len(health.pod_networks)) == ("", 1)
-    assert Counter(each.path for each in cluster.seen) == {"/api/v1/namespaces/kairos-none/services": 3}
+    assert Counter(each.path for each in cluster.seen) == {"/api/v1/namespaces/kairos-none/services": requests}
     assert len({each.port for each in cluster.seen}) == 1
 
 
@@ -125,6 +126,16 @@ async def test_a_server_that_refuses_the_node_is_noticed_before_the_next_poll_is
         assert (await kubelet.after(0)).trouble.endswith("status 500")
 
 
+@pytest.mark.parametrize("polls", [0, 1])
+async def test_a_refusal_is_noticed_at_the_next_poll_while_the_watch_still_runs(cluster, kubelet, polls):
+    async with keep_connections():
+        await kubelet.settle()
+        for _ in range(polls):
+            await kubelet.after(TRUSTED)
+        cluster.broken |= {"services", "one"}
+        assert (await kubelet.after(TRUSTED)).trouble.endswith("status 500")
+
+
 async def test_a_watch_of_the_node_that_does_not_end_restarts_all_watches(cluster, kubelet, monkeypatch):
     watch = listener._ApiHandler._watch
     is_silent = threading.Event()
@@ -149,8 +160,8 @@ async def test_a_watch_of_the_node_that_does_not_end_restarts_all_watches(cluste
         assert "/api/v1/nodes/one" in [each.path for each in cluster.seen]  # beside the list of the new watch
 
 
-@pytest.mark.parametrize(("is_metered", "seconds"), [(False, "10"), (True, "60")])
-async def test_a_metered_node_renews_its_watch_less_often(kubelet, monkeypatch, is_metered, seconds):
+@pytest.mark.parametrize(("is_metered", "seconds"), [(False, "90"), (True, "60")])
+async def test_the_watch_of_the_node_is_renewed(kubelet, monkeypatch, is_metered, seconds):
     watch = listener._ApiHandler._watch
     asked = {}
 
