@@ -19,6 +19,7 @@ from kairos_discovery_dht.reply_size import ReplySizes
 from kairos_core import Address, ProtocolError, RendezvousNames
 
 PUBLIC_NODES = 40
+HEADERS = 28
 UNIX = 1_800_000_000.0
 
 
@@ -36,6 +37,7 @@ class Host:
     is_dead: bool = False
     clock: float = UNIX
     sent: int = 0
+    traffic: int = 0  # bytes in both directions, with their IPv4 and UDP headers
     asked: Counter[Address] = field(default_factory=Counter)
     timer: float = float("inf")
     found: dict[Address, float] = field(default_factory=dict)
@@ -100,6 +102,7 @@ class Internet:
     def send(self, sender: Host, data: bytes, destination: Address) -> None:
         """Send a datagram from a host through the simulated internet."""
         sender.sent += 1
+        sender.traffic += len(data) + HEADERS
         sender.asked[destination] += 1
         sender.spoken_to.add(destination.host)
         if self.chance.random() >= self.loss:
@@ -117,6 +120,7 @@ class Internet:
         host = self.hosts.get(destination)
         if host is None or host.is_dead or (host.is_translated and sender.address.host not in host.spoken_to):
             return
+        host.traffic += len(data) + HEADERS
         try:
             host.rendezvous.receive(data, sender.address, self.now, host.clock + self.now)
         except ProtocolError:

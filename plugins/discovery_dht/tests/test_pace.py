@@ -103,3 +103,21 @@ def test_members_are_in_the_list_of_a_new_epoch_within_half_a_minute(public):
     new.rendezvous.use(RendezvousNames(("e1",), frozenset({"e1"})), net.now)
     net.run(3)
     assert {record.address for record in new.rendezvous.listed()} == {host.address for host in old}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("policy", "megabytes"), [(PUBLIC, 20), (for_metered_link(PUBLIC), 6)], ids=["free", "metered"]
+)
+def test_a_day_costs_each_of_three_members_some_megabytes(public, policy, megabytes):
+    net, entries = public(1)
+    hosts = add_members(net, entries, (1, 2, 3), policy)
+    for hour in range(24):  # the names rotate with the token's keys
+        accepted = frozenset({f"e{hour - 1}", f"e{hour}", f"e{hour + 1}", "join"})
+        for host in hosts:
+            host.rendezvous.use(RendezvousNames((f"e{hour}",), accepted), net.now)
+            net.wake(host)
+        net.run(3600)
+    most = max(host.traffic for host in hosts) / 1e6
+    print(f"{most:.1f} MB a day")
+    assert 0 < most < megabytes

@@ -1,4 +1,4 @@
-"""Observes what a simulated machine does: its writes to the disk, and the programs and connections of its agent."""
+"""Observes what a simulated machine does: its writes to the disk, and its agent's programs and traffic."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ class Activity:
         self._files = self._read_files()
         self._started = self._agent.started.copy()
         self._connections = self._agent.connections.copy()
+        self._traffic = self._agent.traffic.copy()
 
     def written(self) -> list[str]:
         """Return the files and directories that any process has changed. A log's name has no leading slash."""
@@ -35,6 +36,13 @@ class Activity:
     def connections(self) -> Counter[int]:
         """Return how often the agent has connected to each TCP port."""
         return self._agent.connections - self._connections
+
+    def traffic(self) -> Counter[str]:
+        """Return the bytes that the agent has exchanged with other machines, by protocol and port, such as "udp/7373".
+
+        Datagrams count with their IPv4 and UDP headers, and streams without any.
+        """
+        return self._agent.traffic - self._traffic
 
     def _read_files(self) -> dict[str, tuple[int, int]]:
         # The real times, because the virtual ones miss the writes of SQLite, and those to a file that stays open.

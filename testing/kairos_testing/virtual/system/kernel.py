@@ -184,6 +184,7 @@ class Process:
         self.locked_loops: list[FrameType] = []  # where running event loops now wait for a thread's lock
         self.started: Counter[str] = Counter()  # its children so far, by their command lines
         self.connections: Counter[int] = Counter()  # those that it has begun with TCP so far, by the server's port
+        self.traffic: Counter[str] = Counter()  # see `Activity.traffic`
 
     def monotonic(self) -> float:
         """Return the time of this process's monotonic clock."""

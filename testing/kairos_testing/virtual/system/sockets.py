@@ -23,6 +23,9 @@ LATENCY = (0.0002, 0.003)
 
 LOCAL_LATENCY = 0.00005
 
+UDP_HEADERS = 28
+"""Bytes of an IPv4 header and a UDP header."""
+
 ARP_TIMEOUT = 3.0
 """Seconds until a connection fails if no computer has its address."""
 
@@ -115,6 +118,10 @@ class Socket(internals.SocketFiles, Descriptor):
         else:
             kernel.trace(f"send {len(data)}")
             self._queue(self._peer, bytes(data))
+            if self.family != socket.AF_UNIX and self._peer._computer is not self._computer:
+                port = min(self._name[1], self._peer_name[1])
+                self.process.traffic[f"tcp/{port}"] += len(data)
+                self._peer.process.traffic[f"tcp/{port}"] += len(data)
         return len(data)
 
     def sendall(self, data: Any, flags: int = 0) -> None:
@@ -128,6 +135,7 @@ class Socket(internals.SocketFiles, Descriptor):
             self._bind_port("", self._name[1] if self._name else _free_port())
         computer, host, source = self._route(address[0])
         kernel.trace("datagram", bytes(data))
+        self.process.traffic[f"udp/{address[1]}"] += len(data) + UDP_HEADERS
         for each in kernel.computers.values() if host == BROADCAST else [computer]:
             if _are_linked(self._computer, each):
                 arrival = (each, host, address[1], bytes(data), (source, self._name[1]))
@@ -269,6 +277,7 @@ class Socket(internals.SocketFiles, Descriptor):
     def _deliver(self, computer: Computer, host: str, port: int, data: bytes, source: tuple[str, int]) -> None:
         if found := self._find(computer, host, port):
             found._incoming.append((data, source))
+            found.process.traffic[f"udp/{port}"] += len(data) + UDP_HEADERS
             found.changed()
 
     def _knock(self, computer: Computer | None, began: float) -> None:
