@@ -101,7 +101,7 @@ async def measure(
 
 
 @click.command(help=__doc__)
-@click.option("--against", default="52c48c7f", show_default=True, metavar="COMMIT", help="The commit to compare with.")
+@click.option("--against", default="0fc96afe", show_default=True, metavar="COMMIT", help="The commit to compare with.")
 @click.option("--seconds", type=click.FloatRange(1), default=WINDOW, show_default=True, help="How long to measure.")
 @click.option("--kubernetes/--no-kubernetes", "--engine", default=True, help="Whether to measure the clusters too.")
 @click.option("--nodes", type=click.IntRange(1), default=3, show_default=True, help="Nodes without Kubernetes.")

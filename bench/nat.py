@@ -249,7 +249,7 @@ def report(runs: Sequence[Run], against: str) -> list[str]:
 @click.option("--cell", "cells", multiple=True, type=click.Choice(CELLS), help="Only this one; repeatable.")
 @click.option("--runs", default=20, type=click.IntRange(1), help="Runs of each cell that needs NAT probing.")
 @click.option("--compared-runs", default=3, type=click.IntRange(1), help="Runs of each other cell that connects.")
-@click.option("--against", default="52c48c7f", metavar="COMMIT", help="The commit to compare with.")
+@click.option("--against", default="0fc96afe", metavar="COMMIT", help="The commit to compare with.")
 @click.option("--jobs", default=16, type=click.IntRange(1), help="Runs at the same time. They mostly wait.")
 def main(cells: tuple[str, ...], runs: int, compared_runs: int, against: str, jobs: int) -> None:
     probed = [cell for cell in cells or CELLS if cell in PROBED]

@@ -222,7 +222,7 @@ async def run(programs: dict[str, str], count: int, delay: float) -> None:
 @click.command(help=__doc__)
 @click.option("--size", type=click.IntRange(100), default=2000, metavar="MB", help="The size of the volume.")
 @click.option("--delay", type=click.IntRange(0), default=0, metavar="MS", help="The round-trip time to the S3 server.")
-@click.option("--against", default="52c48c7f", show_default=True, metavar="COMMIT", help="The commit to compare with.")
+@click.option("--against", default="0fc96afe", show_default=True, metavar="COMMIT", help="The commit to compare with.")
 def main(size: int, delay: int, against: str) -> None:
     with tempfile.TemporaryDirectory() as directory:
         programs = {"working tree": "kairos"}

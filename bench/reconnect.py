@@ -157,7 +157,7 @@ def spread(seconds: list[float]) -> str:
 
 
 @click.command(help=__doc__)
-@click.option("--against", default="52c48c7f", show_default=True, metavar="COMMIT", help="The commit to compare with.")
+@click.option("--against", default="0fc96afe", show_default=True, metavar="COMMIT", help="The commit to compare with.")
 @click.option("--rounds", default=5, show_default=True, type=click.IntRange(1), help="How often each change happens.")
 @click.option("--change", "names", multiple=True, type=click.Choice(list(CHANGES)), help="Only this one; repeatable.")
 def main(against: str, rounds: int, names: tuple[str, ...]) -> None:

@@ -25,23 +25,18 @@ from typing import Any
 
 import click
 from tunnels import figures, testbed, trials
-from tunnels.copier import Copier, PythonCopier, SealingCopier
 from tunnels.nebula import Nebula
-from tunnels.openvpn import Openvpn
 from tunnels.pods import Flannel, OursWithPods, Pods
 from tunnels.program import run_to_the_end, tell
-from tunnels.tinc import Tinc
 from tunnels.tunnel import Bare, Ours, Tunnel
 from tunnels.wireguard import NewWireguardGo, WireguardGo
 
 from kairos_testing.lab import Lab, LabError
 
-USUAL = (Bare, WireguardGo, Nebula, Openvpn, Tinc)
-RULERS = (Copier, SealingCopier, PythonCopier)
-"""Optional baselines that show the machine's upper limit. Those in C need a compiler."""
+USUAL = (Bare, WireguardGo, Nebula)
 PODS = (Pods, Flannel)
 """Optional pod-to-pod measurements of Kairos."""
-PEERS: dict[str, type[Tunnel]] = {each.name: each for each in (*USUAL, *RULERS, *PODS)}
+PEERS: dict[str, type[Tunnel]] = {each.name: each for each in (*USUAL, *PODS)}
 
 
 @dataclass(frozen=True, slots=True)

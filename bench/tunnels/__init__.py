@@ -2,11 +2,10 @@
 
 testbed.py    the machines and their link, with offloads and loss
 tunnel.py     the interface of all VPNs; the bare link and Kairos
-wireguard.py  nebula.py  openvpn.py  tinc.py      the other VPNs
+wireguard.py  nebula.py   the other VPNs
 trials.py     the tests                           iperf.py      parsers for iperf3 and ping
 mixture.py    the load of mixed small flows       figures.py    medians, ratios, targets, tables
 pulse.py      the soak test's load                endurance.py  the soak test's limits
 siege.py      two agents under a flood            spoof.py      the flood's sender
-probe/        a profiler inside the data plane    stages.py     its results by stage
 program.py    signal and error handling
 """
