@@ -35,8 +35,8 @@ _UNITS = {
 }
 
 ROWS = (
-    Row(WORKER, "traffic", max_value=120),
-    Row(METERED, "traffic", max_value=80),
+    Row(WORKER, "traffic", max_value=105),
+    Row(METERED, "traffic", max_value=70),
     Row(WORKER, "programs", max_value=3000),
     Row(MASTER, "programs", max_value=3000),
     Row(WORKER, "connections", max_value=3000),

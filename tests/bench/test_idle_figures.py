@@ -42,8 +42,8 @@ def test_a_metered_worker_is_compared_with_a_usual_one_and_a_missed_aim_is_bold(
     table = import_module("idling.table")
     ours = {table.WORKER: figures(100), table.METERED: figures(100)}
     lines = table.comparison(ours, {table.WORKER: figures(50)}, "old").splitlines()
-    assert "| worker | traffic, MB a day | 100 | 50 | 2.00 | ≤ 120 |" in lines
-    assert "| metered worker | traffic, MB a day | **100** | 50 | 2.00 | ≤ 80 |" in lines
+    assert "| worker | traffic, MB a day | 100 | 50 | 2.00 | ≤ 105 |" in lines
+    assert "| metered worker | traffic, MB a day | **100** | 50 | 2.00 | ≤ 70 |" in lines
     assert "| worker | disk writes, MB a day | **100** | 50 | 2.00 | ≤ 0 |" in lines
     assert "| worker | CPU time, s a day | 100 | 50 | **2.00** | ratio ≤ 1.25 |" in lines
     assert "| worker | CPU time, s a day | 100 | 100 | 1.00 | ratio ≤ 1.25 |" in table.comparison(ours, ours, "old")
