@@ -9,7 +9,8 @@ import socket
 import sys
 import time
 from collections.abc import Generator, Iterator, Mapping
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
+from contextvars import ContextVar
 from enum import Enum, auto
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
@@ -42,7 +43,7 @@ from kairos_core.system import IS_LINUX
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["ApiClient", "Contact", "NoAnswerError", "NotFoundError"]
+__all__ = ["ApiClient", "Contact", "NoAnswerError", "NotFoundError", "waiting_for"]
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 
@@ -88,6 +89,9 @@ class Contact(Enum):
     """A machine answers the pings of a bridge with Kairos 0.6.0 or earlier, which can tell no more."""
     NONE = auto()
     """No machine answers the bridge, so what it knows may be outdated."""
+
+
+_AWAITED = ContextVar("awaited", default="an answer")
 
 
 class AgentError(ControlError):
@@ -168,7 +172,7 @@ class ApiClient:
         self._is_closed = False
         self._contact: Contact | None = None
         self._contact_until = float("-inf")
-        self._has_reported_delay = False
+        self._reported_waits: set[str] = set()
         self._may_start = environment is None and os.environ.get("KAIROS_AUTOSTART") != "off"
         self._is_default = not named_endpoint(api, self._environment)
         self._uses_bridge = self._is_default and bool(self._environment.get(VARIABLE) or is_laptop())
@@ -364,13 +368,23 @@ class ApiClient:
         token = self._token(connection, endpoint)
         headers = {"Authorization": f"Bearer {token}"} if token else {}
         connection.request(method, path, body, headers)
-        if sys.stderr.isatty() and not self._has_reported_delay:  # a command that polls has its own messages
-            self._has_reported_delay = _report_slow_answer(connection.sock, endpoint)
+        subject = _AWAITED.get()
+        if subject and subject not in self._reported_waits and sys.stderr.isatty():
+            self._report_slow_answer(connection.sock, subject)
         response = connection.getresponse()
         if (warning := response.getheader(WARNING_HEADER)) and (notice := ClusterNotice.current()):
             notice.warn(warning)
         self._expect_success(response, endpoint)
         return response
+
+    def _report_slow_answer(self, sock: socket.socket, subject: str) -> None:
+        """Print a message if no answer begins within SLOW_ANSWER seconds. The timeout stays the same."""
+        remaining = (sock.gettimeout() or 0.0) - SLOW_ANSWER
+        if remaining > 0 and not select.select([sock], [], [], SLOW_ANSWER)[0]:
+            self._reported_waits.add(subject)
+            sys.stderr.write(f"Still waiting for {subject}\n")
+            if not select.select([sock], [], [], remaining)[0]:
+                raise TimeoutError("timed out")
 
     def _token(self, connection: HTTPConnection, endpoint: Endpoint) -> str | None:
         """Return the bearer token for TCP requests. The token file goes only to a trusted user of this machine."""
@@ -401,15 +415,17 @@ class ApiClient:
         )
 
 
-def _report_slow_answer(sock: socket.socket, endpoint: Endpoint) -> bool:
-    """Print a message and return True if no answer begins within SLOW_ANSWER seconds. The timeout stays the same."""
-    remaining = (sock.gettimeout() or 0.0) - SLOW_ANSWER
-    if remaining > 0 and not select.select([sock], [], [], SLOW_ANSWER)[0]:
-        sys.stderr.write(f"Waiting for the agent at {endpoint} to answer\n")
-        if not select.select([sock], [], [], remaining)[0]:
-            raise TimeoutError("timed out")
-        return True
-    return False
+@contextmanager
+def waiting_for(subject: str) -> Iterator[None]:
+    """Name what this thread's requests wait for. On a terminal, the first slow one prints "Still waiting for SUBJECT".
+
+    With "", they print nothing. Use that in a loop that has its own messages. The subject must be printable.
+    """
+    token = _AWAITED.set(subject)
+    try:
+        yield
+    finally:
+        _AWAITED.reset(token)
 
 
 def _json(body: bytes, endpoint: Endpoint) -> Any:

@@ -120,6 +120,7 @@ class StatusShape:
     activities: list[ActivityShape] = field(default_factory=list, kw_only=True)
     searching: str = field(default="", kw_only=True)
     has_external_datastore: bool = field(default=False, kw_only=True)
+    is_engine_settled: bool = field(default=False, kw_only=True)
 
 
 @shape(title="Entry")

@@ -87,3 +87,4 @@ class StatusDocument(TypedDict):
     activities: NotRequired[list[ActivityDocument]]
     searching: NotRequired[str]
     has_external_datastore: NotRequired[bool]
+    is_engine_settled: NotRequired[bool]

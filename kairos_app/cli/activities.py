@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 import click
@@ -22,17 +22,22 @@ MAX_NAMES = 5
 
 
 def warn_of_activities(
-    client: ApiClient, machines: Iterable[PeerId | str] | None = None, *, except_kind: str = ""
+    client: ApiClient,
+    machines: Iterable[PeerId | str] | None = None,
+    *,
+    except_kind: str = "",
+    is_replaced: Callable[[ActivityDocument], bool] = lambda _: False,
 ) -> None:
     """Name the work in progress on these machines (peer IDs; None for all) on standard error. This never fails.
 
-    Call it after printing a plan, also for `--dry-run` and `--yes`. Activities of `except_kind` are left out.
+    Call it after printing a plan, also for `--dry-run` and `--yes`. Activities of `except_kind` are left out, and
+    so are those that the command replaces.
     """
     try:
         status = client.status()
     except KairosError:  # a warning must not stop the command, which reports an unreachable agent itself
         return
-    found = [each for each in status.get("activities", ()) if each["kind"] != except_kind]
+    found = [each for each in status.get("activities", ()) if each["kind"] != except_kind and not is_replaced(each)]
     if machines is not None:
         peers = set(map(str, machines))
         found = [each for each in found if peers.intersection(each["machines"])]

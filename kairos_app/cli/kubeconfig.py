@@ -21,12 +21,14 @@ from kairos_core.errors import ConfigError, ControlError
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
 
-__all__ = ["fetch_kubeconfig"]
+__all__ = ["fetch_kubeconfig", "kubectl_follows_masters"]
 
 _LOCAL_ONLY = (
     "This kubeconfig follows the live masters, and works on machines that run an agent or a bridge. "
     "For any other machine, add --direct."
 )
+
+_LOCAL_SERVER = "https://127.0.0.1:"
 
 SHARE_TIMEOUT = 20.0
 """Seconds that a master may take to share the kubeconfig with a bridge that has just found the cluster."""
@@ -97,7 +99,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if not network_id:
         ClusterNotice.omit_warning()
     kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
-    is_local = "server: https://127.0.0.1:" in kubeconfig and not direct
+    is_local = f"server: {_LOCAL_SERVER}" in kubeconfig and not direct
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
     if merge:
@@ -200,6 +202,20 @@ def _named_files() -> list[Path]:
 def default_file() -> Path:
     """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
     return next(iter(_named_files()), None) or home_directory() / ".kube" / "config"
+
+
+def kubectl_follows_masters(name: str) -> bool:
+    """Return True if kubectl reaches the cluster of this name through the local load balancer, whoever is master."""
+    from yaml import YAMLError
+
+    from kairos_core.host.files import read_text_file
+    from kairos_core.yaml.parsers import load_yaml
+
+    try:
+        clusters = load_yaml(read_text_file(default_file().expanduser(), _MAX_FILE))["clusters"]
+        return any(each["name"] == name and each["cluster"]["server"].startswith(_LOCAL_SERVER) for each in clusters)
+    except (ConfigError, YAMLError, LookupError, TypeError, AttributeError):
+        return False
 
 
 def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:

@@ -224,7 +224,8 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
         with text_beside_json(as_json):
-            click.echo("\n".join(map(printable, (*_replacement_plan(client, plan), *drain.plan()))))
+            lines = _replacement_plan(client, plan, will_restore=yes and not no_wait)
+            click.echo("\n".join(map(printable, (*lines, *drain.plan()))))
             plan_loss(Loss(api=api, peer=plan["peer"], successor=plan["successor"]))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
@@ -274,7 +275,7 @@ def _drained_nodes(client: ApiClient, plan: Removal) -> Iterator[str]:
         yield own
 
 
-def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
+def _replacement_plan(client: ApiClient, plan: Removal, *, will_restore: bool) -> Iterator[str]:
     request = plan["request"]
     own = plan["successor_node"]
     new = f"{plan['successor_name']} ({plan['successor'][-8:]})"
@@ -291,7 +292,10 @@ def _replacement_plan(client: ApiClient, plan: Removal) -> Iterator[str]:
             yield from _volumes(client, own, "leave its own local volumes behind", is_online=True)
         if request["node"]:
             yield f"  - join as the Node {request['node']}, with that Node's labels and taints"
-            yield from _volumes(client, request["node"], "lack the data of that Node's local volumes", is_online=False)
+            effect = "lack the data of that Node's local volumes"
+            yield from volume_lines(
+                client, request["node"], effect, is_online=False, offers_restore=True, will_restore=will_restore
+            )
         if request["address"]:
             yield f"  - take the VPN address {request['address']}, unless its configuration sets another"
     if guests := plan["guests"]:

@@ -160,8 +160,8 @@ class Reminder:
         With the `silence` of the previous wait, many short waits in a row get a reminder too.
         """
         self.say = say
-        self._started = time.monotonic()
-        self._silent_since = self._started - silence
+        self._started = time.monotonic() - silence
+        self._silent_since = self._started
 
     @property
     def silence(self) -> float:

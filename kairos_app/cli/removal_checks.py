@@ -50,8 +50,14 @@ def master_refusal(removal: Removal | None, way: Literal["leave", "demote", "era
     return str(removal["refusal"])
 
 
-def volume_lines(
-    client: ApiClient, node_name: str, effect: str, *, is_online: bool, offers_restore: bool = False
+def volume_lines(  # noqa: PLR0913 - the options are keyword-only
+    client: ApiClient,
+    node_name: str,
+    effect: str,
+    *,
+    is_online: bool,
+    offers_restore: bool = False,
+    will_restore: bool = False,
 ) -> Iterator[str]:
     """Yield the plan's lines about the local volumes of a Node, and how to save their data."""
     import asyncio
@@ -65,8 +71,11 @@ def volume_lines(
             if "volume" in plugin_command_names():
                 if is_online:
                     yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
-                yield "    Those with a backup can be restored afterwards, without later writes."
-                if offers_restore:
+                if will_restore:
+                    yield "    Those with a backup go back to it, and lose the later writes."
+                else:
+                    yield "    Those with a backup can be restored afterwards, without later writes."
+                if offers_restore and not will_restore:
                     yield "    --yes does so unasked, except with --no-wait."
     except KairosError:
         yield f"  - {effect}, if there are any. They cannot be listed from here; see: kubectl get pv"

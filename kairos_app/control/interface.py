@@ -98,6 +98,7 @@ class NodeStatus:
     activities: tuple[Activity, ...] = field(default=(), kw_only=True)  # the work in progress in the cluster
     searching: str = field(default="", kw_only=True)  # why this machine expects to reach a cluster soon, or ""
     has_external_datastore: bool = field(default=False, kw_only=True)  # the cluster's objects are in a database
+    is_engine_settled: bool = field(default=False, kw_only=True)  # Kubernetes has tried this agent's configuration
 
 
 class NotGrantedError(ControlError):

@@ -88,6 +88,7 @@ class NodeReport:
         of_machines = self._of_machines()
         findings = tuple(map(self._named, self._warnings(facts.situation, of_machines)))
         table = self._table(facts.situation, states.values())
+        restarts = self._reconciler.engine and self._reconciler.engine.restarts
         return NodeStatus(
             me=table.row(view.me),
             network_id=self._reconciler.spec.rules.network_id,
@@ -114,6 +115,7 @@ class NodeReport:
             activities=self._activities(facts.situation),
             searching=self._reconciler.search_reason,
             has_external_datastore=facts.situation.has_external_datastore,
+            is_engine_settled=bool(restarts and restarts.is_settled),
         )
 
     def machines(self) -> Sequence[MachineStatus]:

@@ -144,5 +144,9 @@ def pending_step(it: Situation, dead: NodeEntry, heir: NodeEntry) -> str:
             "" if report.engine == EngineState.READY and report.phase == Phase.READY else report.message or "starting"
         )
     failures = node_removal.statuses_of(it.view, it.decision, dead.peer) if it.decision else ()
-    step = "a master is deleting the old Node" if report.phase == Phase.READY else report.message
+    step = report.message
+    if report.phase == Phase.READY:
+        step = "a master is deleting the old Node"
+    elif report.phase == Phase.LEAVING and step:  # the same words describe a removal
+        step = f"giving up its temporary Node ({step.removeprefix('leaving: ')})"
     return next((each.message for each in failures if each.message), step or "waiting for the new machine")

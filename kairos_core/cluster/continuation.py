@@ -37,7 +37,7 @@ CATCH_UP = 20.0
 """Seconds for which another cluster must be in a later generation before ours moves there too. A machine that was off
 needs this time to learn whether its own cluster was restored or replaced."""
 
-WAITING = "restoring the cluster's data from a backup. If this never ends, run again: kairos restore"
+WAITING = "loading the cluster's data from a backup"
 NO_DATA = (
     "this master does not have the cluster's data, and will not start an empty cluster. Check that its disk is "
     "mounted. If the data is lost, go back to a backup, without the changes since then: kairos restore"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator, Mapping
+from difflib import get_close_matches
 
 from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.config.database_url import databases_in, problem_of
@@ -19,6 +20,10 @@ _KUBERNETES = ("k3s", "k3s-agent", "k0s", "k0s-worker")
 ENGINE_BLOCKS = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker"), "kubeadm": ("kubeadm",)}
 """The blocks that each first-party engine reads. k3s is the default engine."""
 
+_DISABLE = re.compile(r"(?<!\S)--disable[= ]([\w,.-]+)", re.ASCII)
+_COMPONENTS = ("coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes", "ccm")
+"""The names that k3s' flag --disable knows. Source: k3s, pkg/cli/cmds/stage.go."""
+_WITH_OWN_FLAG = ("cloud-controller", "helm-controller", "kube-proxy", "network-policy")
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
 _INVALID_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")
 """Matches a node name that Kubernetes rejects (RFC 1123). Upper case is allowed, since k3s converts it."""
@@ -42,6 +47,7 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     yield from overlap_warnings(config)
     yield from _tunnel(config, root)
     yield from _node_names(config)
+    yield from _disabled_components(config)
     if config.k3s_agent.embedded_registry:
         yield "k3s-agent.embedded_registry has no effect: servers share images. Set k3s.embedded_registry."
 
@@ -131,6 +137,21 @@ def _tunnel(config: CloudConfig, root: YamlNode) -> Iterator[str]:
             f"{name}: {REFERENCE_TUNNEL} is EdgeVPN's interface name, but this VPN uses {ours}. Use that name, or "
             "remove the setting: Kairos sets the interface automatically."
         )
+
+
+def _disabled_components(config: CloudConfig) -> Iterator[str]:
+    """Warn of a name that resembles one of k3s' own. k3s accepts any name, since users may add manifests."""
+    for value in _DISABLE.findall(" ".join(config.k3s.args)):
+        for name in value.split(","):
+            if name in _WITH_OWN_FLAG:
+                advice = f"Did you mean --disable-{name}?"
+            elif name in _COMPONENTS or name.rpartition("-")[0] in _COMPONENTS:  # such as traefik-config
+                continue
+            elif similar := get_close_matches(name.lower(), _COMPONENTS, n=1, cutoff=0.7):
+                advice = f"Did you mean {similar[0]}?"
+            else:
+                continue
+            yield f"k3s.args: --disable={name[:64]} has no effect, unless you have a manifest of that name. {advice}"
 
 
 def _node_names(config: CloudConfig) -> Iterator[str]:

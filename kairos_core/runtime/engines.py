@@ -38,6 +38,9 @@ LOOK_APPLYING = 1.0
 APPLY_AGAIN = 10.0
 """Seconds until a plan that could not be applied is tried again."""
 
+SNAPSHOT_TIMEOUT = 300.0
+"""Seconds that a restore waits for its snapshot before it reports a failure. The snapshot is normally there already."""
+
 
 @dataclass(frozen=True, slots=True)
 class _Maintenance:
@@ -125,6 +128,7 @@ class EngineRunner:
     def offer_snapshot(self, origin: str, directory: Path, snapshot: Snapshot) -> None:
         """Provide the snapshot for a restore. `origin` is the restore's ID. Replaces any earlier snapshot."""
         if origin not in self._snapshots and self._restore is not None:
+            self.status = EngineStatus(EngineState.STARTING)
             self._new_plan.set()
         self._snapshots = {origin: (directory, snapshot)}
 
@@ -209,7 +213,7 @@ class EngineRunner:
                     self._new_plan.set()
                     continue
             if self._plan is None:
-                await self._new_plan.wait()
+                await self._wait_for_request()
                 continue
             began = time.monotonic()
             status = await self._poll_status()
@@ -220,6 +224,13 @@ class EngineRunner:
             slowest = max(0.9 * slowest, time.monotonic() - began)
             pause = LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest))
             await wait_until_set(self._new_plan, pause)
+
+    async def _wait_for_request(self) -> None:
+        if self._restore is not None and self._restore.origin not in self._snapshots:
+            await wait_until_set(self._new_plan, SNAPSHOT_TIMEOUT)
+            if not self._new_plan.is_set():
+                self._failed("the backup to restore has not reached this machine. To send it again: kairos restore")
+        await self._new_plan.wait()
 
     async def _observe(self) -> None:
         if self.restarts and self._plan is not None:

@@ -63,6 +63,8 @@ class SafeRestarts:
         self._is_waiting = False
         self._may_fall_back = True
         self._is_falling_back = False
+        self.is_settled = False
+        """True once Kubernetes has started with the agent's configuration, or is back on the previous arguments."""
 
     @property
     def error(self) -> str:
@@ -110,6 +112,7 @@ class SafeRestarts:
         is_unchanged = self._previous in (None, self._in_use)
         if self._startup.has_succeeded or (is_unchanged and status.state is EngineState.READY):
             await self._save_working()
+            self.is_settled = True
         if self._startup.error:
             await self._handle_failure(self._startup.error)
         elif self._startup.has_succeeded or status.state is EngineState.STOPPED:

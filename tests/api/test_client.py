@@ -229,7 +229,20 @@ def test_a_command_on_a_terminal_reports_that_it_waits_for_a_slow_agent(monkeypa
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(HungAgentError):
         ApiClient(f"127.0.0.1:{silent.getsockname()[1]}", {}).get("status")
-    assert capsys.readouterr().err.startswith("Waiting for the agent at http://127.0.0.1:")
+    assert capsys.readouterr().err == "Still waiting for an answer\n"
+
+
+@pytest.mark.parametrize(("subject", "printed"), [("pi-1", "Still waiting for pi-1\n"), ("", "")])
+def test_slow_requests_name_their_work_once(monkeypatch, capsys, subject, printed) -> None:
+    monkeypatch.setattr(client_module, "SLOW_ANSWER", 0.01)
+    monkeypatch.setattr(client_module, "ANSWER_TIMEOUT", 0.05)
+    monkeypatch.setattr("sys.stderr.isatty", lambda: True)
+    with socket.create_server(("127.0.0.1", 0)) as silent, client_module.waiting_for(subject):
+        client = ApiClient(f"127.0.0.1:{silent.getsockname()[1]}", {})
+        for _ in range(2):
+            with pytest.raises(HungAgentError):
+                client.get("status")
+    assert capsys.readouterr().err == printed
 
 
 def test_a_silent_agent_is_reported_after_three_seconds_and_given_up_after_ten(monkeypatch, capsys) -> None:
@@ -238,7 +251,7 @@ def test_a_silent_agent_is_reported_after_three_seconds_and_given_up_after_ten(m
 
     def time_out_at_once(readers, writers, errors, timeout):
         nonlocal now
-        if "Waiting for the agent" in capsys.readouterr().err:
+        if "Still waiting" in capsys.readouterr().err:
             reported_at.append(now)
         now += timeout
         return [], [], []

@@ -60,7 +60,7 @@ def agent(cluster, monkeypatch):
     for module in (node, role, leave):
         monkeypatch.setattr(module, "ApiClient", lambda _: agent)
     monkeypatch.setattr(node.Signer, "find", lambda *_: None)
-    monkeypatch.setattr(node, "_replacement_plan", lambda *_: ())
+    monkeypatch.setattr(node, "_replacement_plan", lambda *_, **__: ())
     monkeypatch.setattr(plugin_commands, "undeclared_commands", dict)
     monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
     return agent

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from kairos_deploy import kubectl_access
 
 from kairos_app.api.client import NotFoundError
-from kairos_app.cli.kubeconfig import default_file, get_kubeconfig
+from kairos_app.cli.kubeconfig import default_file, get_kubeconfig, kubectl_follows_masters
 from kairos_app.cli.progress import Progress
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_core.errors import ConfigError, ControlError
@@ -210,3 +210,21 @@ def test_deploy_merges_under_another_name_if_necessary_and_gives_up_on_an_invali
     file.write_text("my notes")
     with pytest.raises(kubectl_access._UnusableFileError, match="is not a kubeconfig"):
         merge()
+
+
+@pytest.mark.parametrize(
+    ("text", "follows"),
+    [
+        (KUBECONFIG.replace("10.1.0.7", "127.0.0.1"), True),
+        (KUBECONFIG, False),
+        (KUBECONFIG.replace("10.1.0.7", "127.0.0.1").replace("name: kairos", "name: other"), False),
+        ("", False),
+        ("clusters: [", False),
+    ],
+    ids=["local", "direct", "another cluster", "empty", "damaged"],
+)
+def test_only_a_kubeconfig_for_the_local_balancer_follows_the_masters(monkeypatch, tmp_path, text, follows) -> None:
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    assert not kubectl_follows_masters("kairos")
+    (tmp_path / "config").write_text(text)
+    assert kubectl_follows_masters("kairos") is follows

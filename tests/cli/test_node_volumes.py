@@ -81,7 +81,7 @@ def test_plugins_recover_after_a_removal_but_not_after_a_dry_run(removal):
 
 @pytest.mark.parametrize("command", [node.remove, node.replace])
 def test_with_json_plugins_recover_too_and_write_to_standard_error(removal, monkeypatch, command):
-    monkeypatch.setattr(node, "_replacement_plan", lambda *_: ["the plan"])
+    monkeypatch.setattr(node, "_replacement_plan", lambda *_, **__: ["the plan"])
     monkeypatch.setattr(node, "_request_replacement", lambda *_: None)
     monkeypatch.setattr(node, "_wait_until_replaced", lambda *_: {"state": "replaced"})
     result = CliRunner().invoke(command, ["two", "--yes", "--json"])
@@ -126,7 +126,7 @@ def test_plugins_only_add_to_the_plan_of_a_dry_run_a_forced_removal_or_an_offlin
 @pytest.mark.parametrize(("command", "state"), [(node.remove, "removing"), (node.replace, "replacing")])
 def test_no_wait_returns_after_the_request_and_recovers_nothing(removal, monkeypatch, command, state):
     requests = []
-    monkeypatch.setattr(node, "_replacement_plan", lambda *_: ["the plan"])
+    monkeypatch.setattr(node, "_replacement_plan", lambda *_, **__: ["the plan"])
     for name in ("_request", "_request_replacement"):
         monkeypatch.setattr(node, name, lambda *_: requests.append(state))
     result = CliRunner().invoke(command, ["two", "--yes", "--json", "--no-wait"])

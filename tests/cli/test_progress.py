@@ -48,7 +48,7 @@ def test_short_waits_in_a_row_get_a_reminder(monkeypatch) -> None:
     second = Reminder(said.append, silence=first.silence)
     now = 16.0
     second.remind("the second")
-    assert said == ["the second (6 s)"]
+    assert said == ["the second (16 s)"]
 
 
 def test_progress_prints_each_new_message_once_after_the_first_second(monkeypatch, capsys) -> None:

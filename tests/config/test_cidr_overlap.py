@@ -98,3 +98,18 @@ def test_using_the_edgevpn_interface_name_gives_a_warning(token: str, more: str,
 )
 def test_an_invalid_kubernetes_node_name_gives_a_warning(token: str, more: str, is_warned: bool) -> None:
     assert ("is not a valid Kubernetes node name" in warnings(token, more=more)) is is_warned
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        ("--disable=treafik", "traefik"),
+        ("--disable, 'servicelb,Traefik'", "traefik"),
+        ("--disable=metric-server", "metrics-server"),
+        ("--disable=network-policy", "--disable-network-policy"),
+        ("'--disable=traefik,servicelb', --disable-network-policy, --disable=my-app, --disable=traefik-config", ""),
+    ],
+)
+def test_a_misspelt_component_of_k3s_gives_a_warning(token: str, arguments: str, advice: str) -> None:
+    found = warnings(token, more=f"k3s: {{args: [{arguments}]}}")
+    assert found.partition("Did you mean ")[2].partition("?")[0] == advice

@@ -287,6 +287,14 @@ async def test_a_restore_waits_for_its_snapshot_and_is_retried_until_the_files_a
     assert runner.restored is None
 
 
+async def test_a_restore_whose_snapshot_does_not_come_says_what_to_do(run, monkeypatch):
+    monkeypatch.setattr(engines_module, "SNAPSHOT_TIMEOUT", 0.01)
+    runner, _, until = run(FakeEngine())
+    runner.restore(Restore("wanted", PLAN))
+    await until(EngineState.FAILED)
+    assert runner.status.message.endswith("kairos restore")
+
+
 async def test_the_kubernetes_configuration_is_applied_only_after_a_maintenance_ends(run):
     runner, _, until = run(FakeEngine())
     applied = []

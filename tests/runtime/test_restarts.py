@@ -99,11 +99,12 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 async def test_a_master_applies_new_arguments_only_when_it_is_its_turn_to_restart(node):
     await node.start_agent("--new")
     assert (node.started, node.disk.read("/unit"), node.settings.args) == (["--old"], "--old", ("--old",))
+    assert not node.restarts.is_settled
     node.granted.set()
     await node.pass_time(STABLE)
-    assert (node.started, node.has_turn) == (["--old", "--new"], True)
+    assert (node.started, node.has_turn, node.restarts.is_settled) == (["--old", "--new"], True, False)
     await node.pass_time(STABLE)
-    assert not node.has_turn
+    assert (node.has_turn, node.restarts.is_settled) == (False, True)
 
 
 async def test_a_master_applies_a_new_kubernetes_configuration_only_in_its_turn_to_restart(node):

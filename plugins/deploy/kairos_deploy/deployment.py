@@ -42,6 +42,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
+from kairos_deploy.updates import find_rejection, in_update_order, rejection_error, wait_for_restart
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.releases import Release
@@ -153,6 +154,7 @@ class Deployment:
             raise
         if any(machine.is_local for machine in changing):
             await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
+        repaired = [each for each in changing if self._options.update and _is_broken(each)]
         await self._install(changing, config, bridge)
         await bridge.start()
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
@@ -161,6 +163,8 @@ class Deployment:
             blank = [machine for machine in changing if not is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
         await self._wait_for_cluster(config, bridge)
+        for machine in repaired:
+            await self._confirm_update(machine, config, bridge)
         config.mark_deployed()
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
@@ -348,18 +352,40 @@ class Deployment:
             if builds:
                 record_builds(machine.name, builds)
 
-        working = sorted((each for each in changing if each.status.is_ready), key=lambda each: each.status.role)
-        others = [machine for machine in changing if machine not in working]
+        others = [machine for machine in changing if not machine.status.is_ready]
+        # A machine that has the file already counts too: an earlier run may have stopped at it.
+        working = [each for each in (self._machines if self._options.update else changing) if each.status.is_ready]
+        working = in_update_order(working, [each for each in working if await find_rejection(each)])
         stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
         failure = "the service could not be started on these machines. Run the command again to continue:"
         raise_for(await on_each(stopped, lambda machine: machine.ssh.step("start")), failure)
         await self._masters.election.update_installed()
+        untouched = list(changing)
         for machine in working:
-            raise_for(await on_each([machine], commit), failure)
-            await wait_until_ready([machine], bridge, self._options.timeout)
+            if machine in changing:
+                untouched.remove(machine)
+                raise_for(await on_each([machine], commit), failure)
+            await self._confirm_update(machine, config, bridge, untouched)
         if errors := await on_each(others, commit):
             await self._masters.election.continue_without(errors, config.summary.nodes_to_start)
             raise_for(errors, failure)
+
+    async def _confirm_update(
+        self, machine: Machine, config: ConfigFile, bridge: Bridge, untouched: Sequence[Machine] = ()
+    ) -> None:
+        """Wait until a machine's Kubernetes runs with the file. Raises DeployError."""
+        await wait_for_restart(machine, bridge, self._options.timeout)
+        if self._updates_file(config) and (rejection := await find_rejection(machine)):
+            raise rejection_error(machine, rejection, config.path, untouched)
+        machine.say(machine.status)
+
+    def _updates_file(self, config: ConfigFile) -> bool:
+        """Return False if the run is only about the program. Rejected arguments are then not its result."""
+        if not self._options.update:
+            return False
+        if any(each.facts.files.get(CONFIG) != config.text for each in self._machines):
+            return True
+        return all(each.facts.get("build") == self._kairos.build_for(each) for each in self._machines)
 
     def _cluster_id(self) -> str:
         for machine in self._machines:
@@ -384,6 +410,10 @@ def _check_plugins(config: ConfigFile) -> None:
         raise DeployError("\n".join(problems.errors))
     for warning in (*problems.warnings, *problems.missing):
         click.echo(f"Warning: {warning}", err=True)
+
+
+def _is_broken(machine: Machine) -> bool:
+    return is_installed(machine) and not machine.status.is_ready
 
 
 def _is_incomplete(machine: Machine, config: ConfigFile | None) -> bool:

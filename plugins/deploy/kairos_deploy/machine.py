@@ -61,6 +61,9 @@ class AgentStatus:
     address: str = field(default="", kw_only=True)
     members: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # each node's peer and name
     activities: tuple[str, ...] = field(default=(), kw_only=True, compare=False)  # the titles of the work in progress
+    has_problems: bool = field(default=False, kw_only=True)
+    restart: str = field(default="", kw_only=True)  # what this master's restart of Kubernetes does, or waits for
+    is_engine_settled: bool | None = field(default=None, kw_only=True)  # None up to 0.7.0
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -77,6 +80,8 @@ class AgentStatus:
             known = [each for each in status["machines"] if each.get("state") != "removed"]
             masters = [each for each in known if str(each.get("role")).startswith("master")]
             lost = tuple(str(each["name"]) for each in masters if not each["alive"])
+            activities = status.get("activities") or ()
+            restarts = (each for each in activities if each.get("kind") == "restart" and peer in each["machines"])
             return cls(
                 *(peer, role, engine, phase, message, cluster_id),
                 problem,
@@ -87,7 +92,10 @@ class AgentStatus:
                 lacks_pod_network=me.get("lacks_pod_network") is True,
                 generation=int(status.get("generation") or 0),
                 address=str(me.get("address") or ""),
-                activities=tuple(str(each["title"]) for each in status.get("activities") or ()),
+                activities=tuple(str(each["title"]) for each in activities),
+                has_problems=verdict.get("verdict") == "wrong",
+                restart=next((str(each["message"]) for each in restarts), ""),
+                is_engine_settled=status.get("is_engine_settled"),
                 members=tuple(
                     (str(each.get("peer")), str(each.get("name"))) for each in known if each["kind"] == "node"
                 ),
@@ -112,6 +120,8 @@ class AgentStatus:
         if self.is_ready:
             state = "joined, without a pod network" if self.lacks_pod_network else "ready"
             return f"{state} ({self.role.partition('/')[0]})"
+        if self.phase and self.message.startswith(self.phase):
+            return self.message
         return ": ".join(filter(None, (self.phase, self.message))) or "the agent does not answer"
 
 

@@ -227,7 +227,9 @@ def _missing_features(without: Collection[str]) -> set[str]:
 
 def _network_lines(p2p: dict[str, Any], choices: Choices, peers: Sequence[str], missing: set[str]) -> Iterator[str]:
     yield "#cloud-config"
-    yield "# Every machine gets this file as /etc/kairos/kairos.yaml. After an edit: kairos deploy --update HOST..."
+    yield "# Every machine gets this file as /etc/kairos/kairos.yaml."
+    yield "# To change a setting later, write only that setting into another file, and run: kairos apply FILE"
+    yield "# After an edit of this file: kairos deploy --update HOST..."
     if choices.adopted:
         yield adoption_mark(choices.adopted)
     yield "# To list all settings with their defaults: kairos config --all FILE\n"

@@ -186,14 +186,15 @@ def _is_tolerated(problem: Finding) -> bool:
     return problem.verdict is Severity.NOTE or problem.check in TOLERATED
 
 
-async def _ask_doctor(machine: Machine, step: str) -> list[Finding]:
+async def ask_doctor(machine: Machine, step: str) -> list[Finding]:
+    """Return the problems that a step with `kairos doctor` reports. Raises DeployError."""
     report = await machine.ssh.step(step, timeout=DOCTOR_TIMEOUT)
     return parse_problems(Facts(report).get("findings"))
 
 
 async def describe_problems(machine: Machine) -> list[str]:
     """Return what the doctor finds on an installed machine now, each with its fix. Raises DeployError."""
-    return [_with_remedy(each) for each in await _ask_doctor(machine, "examine_installed")]
+    return [_with_remedy(each) for each in await ask_doctor(machine, "examine_installed")]
 
 
 def _has_temporary_rules(problem: Finding) -> bool:
@@ -219,7 +220,7 @@ async def examine_machines(
     rebooting = list(cgroups.pending) if cgroups else []
 
     async def examine(machine: Machine) -> None:
-        found = await _ask_doctor(machine, "examine_staged" if machine in staged else "examine_installed")
+        found = await ask_doctor(machine, "examine_staged" if machine in staged else "examine_installed")
         found = [each for each in found if each.code not in expected]
         if cgroups and machine in cgroups.pending:
             found = [each for each in found if each.check != CGROUPS]

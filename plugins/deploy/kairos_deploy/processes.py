@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -88,6 +88,37 @@ async def run_kairos(*arguments: str) -> Output:
     if output.code:
         raise DeployError(output.reason)
     return output
+
+
+async def follow_kairos(*arguments: str, say: Callable[[str], None]) -> None:
+    """Like `run_kairos`, but pass each line of its progress, which is on standard error, to `say` as it comes."""
+    error: list[str] = []
+
+    async def follow(stream: asyncio.StreamReader | None) -> None:
+        async for line in _lines(stream):
+            if error or line.startswith("Error: "):
+                error.append(line)
+            else:
+                say(line)
+
+    async with started((*KAIROS, *arguments)) as process:
+        assert process.stdin is not None
+        process.stdin.close()
+        await asyncio.gather(read_text(process.stdout), follow(process.stderr))
+        if code := await process.wait():
+            raise DeployError(Output(code, "", "\n".join(error)).reason)
+
+
+async def _lines(stream: asyncio.StreamReader | None) -> AsyncIterator[str]:
+    """Yield the lines of a stream. Unlike `readline`, this accepts long ones."""
+    assert stream is not None
+    rest = b""
+    while chunk := await stream.read(1 << 16):
+        *lines, rest = (rest[:MAX_OUTPUT] + chunk).split(b"\n")
+        for line in lines:
+            yield line.decode(errors="replace").removesuffix("\r")
+    if rest:
+        yield rest.decode(errors="replace")
 
 
 def own_command(arguments: str) -> str:

@@ -17,7 +17,7 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import AgentStatus, Machine, on_each, raise_for
-from kairos_deploy.processes import KAIROS, DeployError, interruptible, run, run_kairos
+from kairos_deploy.processes import KAIROS, DeployError, follow_kairos, interruptible, run, run_kairos
 from kairos_sdk.service.log_parser import without_log_error
 
 POLL = 2.0
@@ -37,6 +37,8 @@ STALLED_FOR = 60.0
 
 LOST_FOR = 30.0
 """Seconds for which the masters may not answer. A new agent cannot tell a dead master from one that it has not met."""
+
+NOT_READY = "Kairos is installed and keeps trying, but Kubernetes is not ready on:"
 
 
 class _Progress:
@@ -74,7 +76,7 @@ class _Progress:
         return replace(status, message=without_log_error(status.message))
 
 
-class _Follower:
+class Follower:
     """Prints one machine's progress, approves it, and decides when to give up on it."""
 
     def __init__(  # noqa: PLR0913 - the options of wait_until_ready
@@ -104,10 +106,18 @@ class _Follower:
         status = self._machine.status
         return status.is_ready or (self._awaits_restore and status.is_in_first_generation)
 
-    async def poll(self) -> None:
-        """Read and print the status. Raises DeployError if the machine will not become ready."""
+    async def refresh(self) -> None:
+        """Read the status, unless it has nothing more to tell."""
         if not self._machine.status.is_ready:
             await self._machine.refresh_status()
+
+    def describe(self, status: AgentStatus) -> str:
+        """Return the line of progress for a status, or "" for none."""
+        return str(status)
+
+    async def poll(self) -> None:
+        """Read and print the status. Raises DeployError if the machine will not become ready."""
+        await self.refresh()
         status = self._machine.status
         now = time.monotonic()
         self._progress.note(status, now)
@@ -119,7 +129,9 @@ class _Follower:
             self._check_patience(status, now)
 
     def _print(self, status: AgentStatus, now: float) -> None:
-        line = str(self._progress.shown(status, now))
+        line = self.describe(self._progress.shown(status, now))
+        if not line:
+            return
         if line != self._shown:
             self._machine.say(line)
             self._shown = line
@@ -136,8 +148,8 @@ class _Follower:
             self._machine.say(explanation)
         deadline = self._deadline + (time_for_starts() if status.engine == "starting" else 0)
         if now > deadline or now > self._obstacle_since + patience or self._progress.keeps_failing(now):
-            details = f"{str(status).rstrip('.')}{self._finding(status)}. For details: {self._machine.doctor_command}"
-            raise DeployError(explanation or details)
+            state = f"{self.describe(status).rstrip('.')}{self._finding(status)}"
+            raise DeployError(explanation or f"{state}. For details: {self._machine.doctor_command}")
 
     def _finding(self, status: AgentStatus) -> str:
         has_news = self._quotes_cluster and status.problem and status.message not in status.problem
@@ -151,7 +163,7 @@ async def wait_until_ready(  # noqa: PLR0913 - a released signature
     *,
     on_failure: Callable[[Collection[Machine]], Awaitable[None]] | None = None,
     awaits_restore: bool = False,
-    outcome: str = "Kairos is installed and keeps trying, but Kubernetes is not ready on:",
+    outcome: str = NOT_READY,
     quotes_cluster: bool = True,
 ) -> None:
     """Print each machine's progress until it is ready. Raises DeployError with a line for each one that is not.
@@ -162,9 +174,7 @@ async def wait_until_ready(  # noqa: PLR0913 - a released signature
     """
     start = time.monotonic()
     followers = {
-        machine: _Follower(
-            machine, bridge, start, timeout, awaits_restore=awaits_restore, quotes_cluster=quotes_cluster
-        )
+        machine: Follower(machine, bridge, start, timeout, awaits_restore=awaits_restore, quotes_cluster=quotes_cluster)
         for machine in machines
     }
     errors: dict[Machine, object] = {}
@@ -250,19 +260,32 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
     for machine in blank:
         if (name := await _shared_name(machine, bridge)) is None:
             continue
-        command = ("node", "replace", f"--with={machine.status.peer}", f"--api={bridge.api}")
-        plan = await run((*KAIROS, *command, "--dry-run", "--json", "--", name))
+        command = ("node", "replace", f"--with={machine.status.peer}", f"--api={bridge.api}", "--yes", "--json")
+        plan = await run((*KAIROS, *command, "--dry-run", "--", name))
         if plan.code:
             machine.say(f"does not replace the other {name}: {plan.reason}")
         elif json.loads(plan.stdout)["state"] == "present":
             click.echo("\n".join(map(printable, plan.stderr.splitlines())))
             if yes or _confirm(name):
                 machine.say(f"replacing the offline {name}")
-                await run_kairos(*command, "--yes", f"--timeout={timeout:.0f}s", "--", name)
+                await _replace(machine, name, (*command, f"--timeout={timeout:.0f}s", "--", name), plan.stderr)
                 await machine.refresh_status()
             else:
                 later = bridge.shell_command(f"node replace {name} --with {machine.status.peer[-8:]}")
                 machine.say(f"joins as a new machine. To replace the offline one later: {later}")
+
+
+async def _replace(machine: Machine, name: str, command: Sequence[str], plan: str) -> None:
+    """Run `kairos node replace`, and print its progress. It begins with the plan, which the user has just read."""
+    shown = plan.splitlines()
+
+    def say(line: str) -> None:
+        if line in shown:
+            shown.remove(line)
+        else:
+            machine.say(line.removeprefix(f"{name}: "))
+
+    await follow_kairos(*command, say=say)
 
 
 async def _shared_name(machine: Machine, bridge: Bridge) -> str | None:

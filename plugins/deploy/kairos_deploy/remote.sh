@@ -214,6 +214,8 @@ count_nodes() {
 
 examine_installed() { findings "$(installed_program)"; }
 
+examine_agent() { say findings "$(installed_kairos doctor --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
+
 # -- Steps that leave nothing behind ---------------------------------------------------------------------------
 
 SYS=/sys

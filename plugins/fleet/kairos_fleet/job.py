@@ -80,8 +80,10 @@ class FleetJob(Job):
 
     @asynccontextmanager
     async def restart_turn(self) -> AsyncIterator[None]:
+        from kairos_fleet.turns.local_turns import NEW_CONFIGURATION  # noqa: PLC0415 - loaded with the Fleet
+
         await self._started()
-        async with self.open().turns.turn("with its new configuration", stops_at_failure=True):
+        async with self.open().turns.turn(NEW_CONFIGURATION, stops_at_failure=True):
             yield
 
     async def _started(self) -> JobHost:

@@ -12,6 +12,11 @@ def needs_release(message: str) -> bool:
     return message.startswith(NEEDS_RELEASE)
 
 
+def without_restore_advice(message: str) -> str:
+    """Return a node's message without the advice that versions up to 0.7.0 give from the first second of a restore."""
+    return message.removesuffix(". If this never ends, run again: kairos restore")
+
+
 def is_waiting(message: str) -> bool:
     """Return True if a running rollout's message says that it waits for a master or a backup."""
     return message.startswith(("waiting for a", "waiting until", "taking"))

@@ -230,6 +230,17 @@ async def test_a_master_delays_its_restart_while_another_master_has_invalid_argu
     assert waits_for(first) == ""
 
 
+async def test_a_rollout_that_restarts_a_masters_agent_gives_kubernetes_its_turn_too(network):
+    first, second = await masters(network, 2)
+    turns = first.fleet.turns
+    assert not await turns.restart_within_rollout()
+    await second.stop()
+    turn = asyncio.create_task(take_turn(first))
+    await network.until(lambda: waits_for(first))
+    assert await turns.restart_within_rollout()
+    await turn
+
+
 async def test_the_only_master_waits_just_five_seconds_for_itself_to_become_ready(network):
     with virtual_clock():
         [master] = await masters(network, 1)

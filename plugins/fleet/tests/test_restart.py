@@ -16,6 +16,7 @@ from kairos_fleet.restart.action import Restart
 from kairos_fleet.rollout import health
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
+from kairos_fleet.turns.local_turns import LocalTurns
 
 from kairos_core import EngineState, EngineStatus
 from kairos_testing.engines import PLAN, FakeEngine
@@ -44,7 +45,9 @@ class FakeMachine:
 
     @property
     def action(self) -> Restart:
-        return Restart(SimpleNamespace(host=self.host, directory=self._directory, agent_run=f"run {self.restarts}"))
+        turns = LocalTurns(self.host, None, None)
+        run = f"run {self.restarts}"
+        return Restart(SimpleNamespace(host=self.host, directory=self._directory, agent_run=run, turns=turns))
 
     def restart_agent(self) -> None:
         self.restarts += 1

@@ -432,6 +432,7 @@ async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab:
     await cluster.until_ready()
     said = await cluster.kairos("node", "replace", removed.name, "--with", successor.name, "--yes", "--wait", "150s")
     for name, text in (("a", "newer"), ("b", "b")):
+        assert f"The newest backup of default/{name} is " in said
         assert f"default/{name} is stranded" in said
         assert (directory_of(successor, name) / "file").read_text() == text
 

@@ -110,8 +110,6 @@ def _roll_out(
     old = with_successors(stored or [], client.successors)
     if stored is not None:
         _require_applied(layer.unset, old)
-    if last and not is_complete:
-        _warn_of_incomplete(last.title)
     definition = Definition.from_json(client.definition) or Definition()
     has_database = client.api.status().get("has_external_datastore") is True
     for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
@@ -129,7 +127,10 @@ def _roll_out(
     is_for_all = reset and (stored is None or not is_complete or _contents(old) != _contents(new))
     # So does --unset, or the cluster would go on expecting what that machine has done.
     is_for_all |= bool(layer.unset) and not any(changes.values()) and _contents(old) != _contents(new)
-    if machines := [each for each, lines in changes.items() if lines or is_for_all or each.name in behind]:
+    machines = [each for each, lines in changes.items() if lines or is_for_all or each.name in behind]
+    if last and not is_complete and not (machines and _is_halted(client)):
+        _warn_of_incomplete(last.title)
+    if machines:
         sealed = SettingsFile(signer, new, list(changes))
         client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)
     elif not is_listing:
@@ -188,7 +189,7 @@ def replace_layers(
     base = client.current_target(KIND) or {}
     last = client.orders().get(KIND)
     is_complete = last is None or last.target == base
-    if last and not is_complete:
+    if last and not is_complete and not _is_halted(client):
         _warn_of_incomplete(last.title)
     changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
     behind = _behind(client, is_complete=is_complete)
@@ -196,6 +197,11 @@ def replace_layers(
     machines = [each for each, lines in changes.items() if lines or each.name in behind]
     client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)
     return sealed.target
+
+
+def _is_halted(client: RolloutClient) -> bool:
+    """Return True if the last rollout has halted. The plan of the next one says so itself."""
+    return any(each.kind == KIND and each.status is Status.HALTED for each in client.summaries())
 
 
 def _warn_of_incomplete(title: str) -> None:

@@ -10,8 +10,8 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Any
 
-from kairos_app.api.client import ApiClient
-from kairos_core import ControlError, Identity, PeerId
+from kairos_app.api.client import ApiClient, waiting_for
+from kairos_core import ControlError, Identity, PeerId, safe_name
 from kairos_fleet.errors import FleetError
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
@@ -67,7 +67,9 @@ class RemoteClient:
     def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
         if not machine.is_alive:
             raise FleetError("the machine is offline. See: kairos status")
-        opened = self._api.post({"peer": str(machine.peer)}, "remote")
+        name = safe_name(machine.name, machine.peer)
+        with waiting_for(name):
+            opened = self._api.post({"peer": str(machine.peer)}, "remote")
         text = query.encode()
         signed = to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text)
         signature = self._key.sign(signed) if self._key else b""
@@ -75,7 +77,8 @@ class RemoteClient:
         deadline = math.inf if query.follow else time.monotonic() + self._timeout
         try:
             while time.monotonic() < deadline:
-                page = self._api.post(message, "remote", opened["session"])
+                with waiting_for("" if query.follow else name):  # a log may be quiet
+                    page = self._api.post(message, "remote", opened["session"])
                 message = {}
                 if not isinstance(page.get("items"), list):
                     raise FleetError("the remote machine's answer is not valid")

@@ -14,7 +14,7 @@ from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollo
 from kairos_fleet.rollout.order import key_of
 
 _PLANS = {
-    "agent": ("Restart the agent", "Kubernetes keeps running."),
+    "agent": ("Restart the agent", "Kubernetes keeps running, unless its configuration has changed."),
     "engine": ("Restart Kubernetes", "The nodes are not drained."),
     "machine": ("Reboot", "A node that is drained first is uncordoned when it is ready again."),
 }

@@ -24,7 +24,7 @@ from kairos_fleet.recovery.restore import Choice
 from kairos_fleet.recovery.session import START, Session
 from kairos_fleet.recovery.sources import restore_backup, restore_outside_copy
 from kairos_fleet.recovery.steps import (
-    FETCH_KUBECONFIG,
+    advise_on_kubeconfig,
     finish,
     print_lines,
 )
@@ -38,7 +38,7 @@ from_option = click.option(
     "--from", "place", metavar="DIRECTORY|URL", help="Get the backup's version of Kubernetes here, if it is missing."
 )
 
-_STARTING = f"The masters are starting. To follow them: kairos status --watch\n{FETCH_KUBECONFIG}"
+_STARTING = "The masters are starting. To follow them: kairos status --watch"
 
 
 _EXAMPLES = examples(
@@ -143,10 +143,11 @@ def move_master(  # noqa: PLR0913 - one parameter for each option
         move(session, target, place, yes=yes)
     if no_wait:
         click.echo(_STARTING)
+        advise_on_kubeconfig(session)
         return
     finish(session, "The cluster runs", timeout)
     print_lines(colleagues.settle(is_restore=False))
-    click.echo(FETCH_KUBECONFIG)
+    advise_on_kubeconfig(session)
 
 
 @click.command("grow")
@@ -179,9 +180,10 @@ def grow(  # noqa: PLR0913 - one parameter for each option
         add_masters(session, masters, nodes, yes=yes)
     if no_wait:
         click.echo(_STARTING)
+        advise_on_kubeconfig(session)
         return
     finish(session, "The cluster runs", timeout)
-    click.echo(FETCH_KUBECONFIG)
+    advise_on_kubeconfig(session)
 
 
 keep_old_names(__name__)

@@ -20,7 +20,7 @@ from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
-from kairos_fleet.rollout.summary import Status, Summary, exit_advice
+from kairos_fleet.rollout.summary import Status, Summary, halt_advice, step_name
 from kairos_sdk.text import format_age
 
 _OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
@@ -67,8 +67,10 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool, timeou
     if summary.message:
         click.echo(summary.message)
     if summary.status is Status.HALTED:
-        click.echo(f"To try again: kairos rollout resume {summary.kind}. {exit_advice(summary)}")
-    rows = [(row["name"], row["step"], row["reason"]) for row in summary.machines]
+        click.echo(halt_advice(summary))
+    if summary.skip_command:
+        click.echo(f"If it stays offline, go on without it: {summary.skip_command}")
+    rows = [(row["name"], step_name(order, row["step"]), row["reason"]) for row in summary.machines]
     click.echo(format_columns(("MACHINE", "STEP", "REASON"), rows))
 
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, waiting_for
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
@@ -206,13 +206,16 @@ class BackupClient:
         body = {**body, "operation": secrets.token_hex(8)}
         progress = Progress()
         watch = watch_downloads(self._client)
-        while not (answer := self._client.post(body, *segments))["done"]:
+        while True:
+            with waiting_for(""):
+                answer = self._client.post(body, *segments)
+            if answer["done"]:
+                return answer["result"]
             if self._limit.is_over:
                 raise FleetError(f"the machines did not {doing} in time, but may still finish. See: kairos backup list")
             download = watch.describe()
             progress.report(f"Downloading: {download}" if download else f"Waiting for the machines to {doing}")
             progress.pause()
-        return answer["result"]
 
 
 def _listed(document: dict[str, Any]) -> Listed:

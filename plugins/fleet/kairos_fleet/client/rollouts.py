@@ -15,22 +15,24 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
-from kairos_app.cli.output import print_json
+from kairos_app.cli.output import print_json, printable
 from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId
 from kairos_core.cluster.machine_lookup import MachineNames, find_machine
+from kairos_core.interfaces.job import ActivityState
 from kairos_fleet import older_agents
 from kairos_fleet.client.rollout_waiting import waiting_options
 from kairos_fleet.client.transfers import RolloutDownloads
 from kairos_fleet.definition.kubernetes_target import KIND as KUBERNETES
 from kairos_fleet.definition.kubernetes_target import minor_of
 from kairos_fleet.errors import FleetError
+from kairos_fleet.rollout.activities import follow_command
 from kairos_fleet.rollout.drain_losses import MAX_MACHINES, general_warning
 from kairos_fleet.rollout.order import KEY_LENGTH, MAX_SIZE, Mode, Order, key_of, prefix, read_orders
 from kairos_fleet.rollout.planning import Machine, plan_batches
 from kairos_fleet.rollout.state import Step
-from kairos_fleet.rollout.summary import Status, Summary, exit_advice
+from kairos_fleet.rollout.summary import Status, Summary, halt_advice, step_name
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 from kairos_sdk.transfers.meter import WAITING
@@ -43,6 +45,9 @@ PATIENCE = 240.0
 
 LONGEST_STANDSTILL = 2400.0
 """Seconds without any change after which a command stops waiting. A master that runs halts the rollout before that."""
+
+LONG_ABSENCE = 300.0
+"""Seconds for which a worker may be offline in its turn before a command offers to skip it. A reboot takes less."""
 
 PRIORITY = {Mode.RUNNING: 3, Mode.PAUSED: 4, Mode.ABORTED: 5}
 UNDO_PRIORITY = 100
@@ -176,7 +181,7 @@ class RolloutClient:
         if drained and options.ignore_budgets:
             drain_lines.append(IGNORING_BUDGETS)
         _print_plan(proposal, batches, drain_lines)
-        warn_of_activities(self.api, (each.peer for batch in batches for each in batch))
+        self._name_other_work(proposal, batches)
         if signer is None:
             return
         confirm("Start this rollout?", yes=options.yes)
@@ -195,6 +200,18 @@ class RolloutClient:
             self.follow(order, options.timeout)
         elif order.source:
             self.await_files(order, options.timeout)
+
+    def _name_other_work(self, proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> None:
+        """Say which halted rollout a new one replaces, and warn of the other work on its machines."""
+        for each in self.summaries():
+            if each.kind == proposal.kind and each.status is Status.HALTED:
+                click.echo(printable(f"This replaces the halted rollout '{each.title}'."))
+        own = follow_command(proposal.kind)
+        warn_of_activities(
+            self.api,
+            (each.peer for batch in batches for each in batch),
+            is_replaced=lambda each: each["state"] == ActivityState.HALTED and each["follow_command"] == own,
+        )
 
     def undo(self, order: Order, options: Options) -> None:
         """Start a rollout that returns the machines to their state before the given rollout."""
@@ -256,7 +273,7 @@ class RolloutClient:
         shown = dict[object, str]()
         for summary in self._changes(order, timeout):
             begun = (row for row in summary.machines if row["step"] != "waiting")
-            lines: dict[object, str] = {row["name"]: f"{row['name']}: {row['step']}" for row in begun}
+            lines: dict[object, str] = {row["name"]: f"{row['name']}: {step_name(order, row['step'])}" for row in begun}
             if summary.is_waiting:
                 lines[None] = summary.message
             for key, line in lines.items():
@@ -301,7 +318,10 @@ class RolloutClient:
                     f"the rollout has made no progress for {LONGEST_STANDSTILL / 60:.0f} min: {summary.message}. "
                     f"It continues when it can. To give up: kairos rollout abort {order.kind}"
                 )
-            self._remind(WAITING if downloads.is_waiting else summary.message)
+            activity = WAITING if downloads.is_waiting else summary.message
+            if summary.skip_command and time.monotonic() - changed >= LONG_ABSENCE:
+                activity += f". To go on without it: {summary.skip_command}"
+            self._remind(activity)
             time.sleep(POLL)
 
     def _remind(self, activity: str) -> None:
@@ -431,7 +451,7 @@ def _has_files(summary: Summary) -> bool:
 
 def _require_complete(summary: Summary) -> None:
     if summary.status is Status.HALTED:
-        advice = f"Fix the cause, then run: kairos rollout resume {summary.kind}. {exit_advice(summary)}"
+        advice = halt_advice(summary)
         if older_agents.is_failed_drain(summary.message):
             advice = f"The master's Kairos is too old for --ignore-budgets, and for long grace periods. {advice}"
         raise FleetError(f"the rollout has halted: {summary.message.rstrip('.')}. {advice}")

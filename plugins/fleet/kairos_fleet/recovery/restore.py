@@ -31,6 +31,7 @@ from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import (
     FETCH_KUBECONFIG,
     PROBE,
+    advise_on_kubeconfig,
     confirm_plan,
     finish,
     hand_over,
@@ -151,7 +152,7 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> Abse
     if not is_same_cluster:
         click.echo(f"{FETCH_KUBECONFIG} --replace")
     elif set(session.cluster.master_peers) != set(cluster.master_peers):
-        click.echo(FETCH_KUBECONFIG)
+        advise_on_kubeconfig(session)
     if had_several:
         count = len(cluster.master_peers) if is_external else 3
         click.echo(f"The restored cluster has one master now. To add more: kairos cluster grow --masters {count}")

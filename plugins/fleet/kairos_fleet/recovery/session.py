@@ -34,6 +34,9 @@ SILENCE = 60.0
 START = READY_TIMEOUT
 """Seconds that a command waits for new masters, unless they are still starting. They continue without the command."""
 
+USUAL_START = 120.0
+"""Seconds after which a command that waits for new masters also says when it will give up."""
+
 _ROLE_ORDER = "role"
 """The kind of the signed orders of `kairos role set`."""
 
@@ -80,6 +83,7 @@ class Session:
         self.signer = Signer.find(client, purpose)
         status = client.status()
         machines = status["machines"]
+        self.network_id = status.get("network_id", "")
         self._has_external_datastore = status.get("has_external_datastore") is True
         self._details = {each["peer"]: each.get("details", {}) for each in machines}
         self._addresses = {each["peer"]: each.get("address") for each in machines}
@@ -232,7 +236,12 @@ class Session:
         began = time.monotonic()
         longest = timeout + time_for_starts()
         failure = "the masters are not ready after {:.0f} s. They keep trying; watch them with: kairos status --watch"
-        with self.waiting(lambda: f"{self._describe_unready()}, for at most {longest:.0f} s"):
+
+        def describe() -> str:
+            limit = f", for at most {longest:.0f} s" if time.monotonic() - began >= USUAL_START else ""
+            return f"{self._describe_unready()}{limit}"
+
+        with self.waiting(describe):
             for _ in self._polls(longest, failure.format(longest)):
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
@@ -255,8 +264,7 @@ class Session:
     def _describe_unready(self) -> str:
         cluster = self.cluster
         waiting = [each for each in cluster.masters if each not in cluster.ready_masters]
-        states = [f"{each.name} ({_why_unready(each)})" for each in waiting]
-        return f"Kubernetes on {', '.join(states) or 'the masters'}"
+        return "; ".join(f"{each.name}: {_why_unready(each)}" for each in waiting) or "the masters"
 
     def _request(self, task: Task, node: Machine) -> Request:
         name = secrets.token_hex(8)
@@ -351,4 +359,4 @@ def _engine_news(master: Machine) -> str:
 def _why_unready(master: Machine) -> str:
     if not master.alive:
         return "offline"
-    return master.message or master.engine or "waiting"
+    return older_agents.without_restore_advice(master.message) or master.engine or "waiting"

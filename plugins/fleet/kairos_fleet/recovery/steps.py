@@ -8,6 +8,7 @@ from contextlib import suppress
 import click
 
 from kairos_app.cli.activities import warn_of_activities
+from kairos_app.cli.kubeconfig import kubectl_follows_masters
 from kairos_app.cli.output import say
 from kairos_app.cli.progress import confirm
 from kairos_core import ControlError, PeerId
@@ -45,15 +46,19 @@ def hand_over(
 
 def side_effects(session: Session, target: Machine) -> list[str]:
     """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
-    others = [each.name for each in session.cluster.masters if each.name != target.name]
+    others = [each for each in session.cluster.masters if each.name != target.name]
     forced = session.forced_masters(target.peer)
     kept = "its keys" if session.cluster.has_external_datastore else "its old data"
     return [
         *restarted_pods(session.cluster, target),
-        *(f"- {name} keeps {kept} on disk, and rejoins as a worker when it is online." for name in others),
+        *(f"- {each.name} keeps {kept} on disk, and {_rejoining(each)}." for each in others),
         *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
         *Colleagues(session).plan(target),
     ]
+
+
+def _rejoining(master: Machine) -> str:
+    return "becomes a worker" if master.alive else "rejoins as a worker when it is online"
 
 
 def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
@@ -81,6 +86,12 @@ def finish(session: Session, result: str, timeout: float) -> None:
     session.wait_for_masters(timeout)
     names = ", ".join(each.name for each in session.cluster.masters)
     click.echo(f"{result} on {clean(names, 500)}.")
+
+
+def advise_on_kubeconfig(session: Session) -> None:
+    """After the masters have changed, ask for a new kubeconfig, unless kubectl finds them by itself."""
+    if not kubectl_follows_masters(session.network_id):
+        click.echo(FETCH_KUBECONFIG)
 
 
 def confirm_plan(session: Session, lines: list[str], question: str, options: Options) -> None:

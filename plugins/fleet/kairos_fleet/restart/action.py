@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+from functools import partial
 from typing import Any
 
 from kairos_app.install.this_agent import restart_agent
@@ -42,6 +43,7 @@ class Restart(Action):
 
     def __init__(self, fleet: Fleet) -> None:
         self._host = fleet.host
+        self._turns = fleet.turns
         self._agent_run = fleet.agent_run
         self._file = fleet.directory / "restart.json"
 
@@ -75,11 +77,15 @@ class Restart(Action):
         elif is_due:
             await _end_this_agent(what)
         if await self._service():
-            await wait_until_ready(
+            wait = partial(
+                wait_until_ready,
                 self._host,
                 crash_timeout=BOOT_TIMEOUT if what == "machine" else CRASH_TIMEOUT,
                 needs_pod_network=saved.get("had_pod_network", True),
             )
+            await wait()
+            if await self._turns.restart_within_rollout():  # a master was still ready with its old configuration
+                await wait()
             require_accepted_arguments(self._host, saved.get("arguments_error"))
 
     async def revert(self, order: Order) -> None:

@@ -13,6 +13,11 @@ from kairos_fleet.rollout.view import View, changing, current_turn, remaining, w
 KIND = "rollout"
 
 
+def follow_command(kind: str) -> str:
+    """Return the command that follows a kind of rollout. It also tells that rollout's activity from the others."""
+    return f"kairos rollout status {shlex.quote(kind)} --watch"
+
+
 def rollout_activities(view: View) -> Iterator[Activity]:
     """Yield each rollout that is not complete. An aborted one is listed until its last machines have finished."""
     for order in view.orders.values():
@@ -28,7 +33,7 @@ def rollout_activities(view: View) -> Iterator[Activity]:
             machines=tuple(machines),
             state=_state(view, order, summary.status),
             message=summary.message,
-            follow_command=f"kairos rollout status {kind} --watch",
+            follow_command=follow_command(order.kind),
             stop_command="" if is_aborted else f"kairos rollout abort {kind}",
         )
 

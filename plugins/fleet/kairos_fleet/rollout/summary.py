@@ -43,6 +43,7 @@ class Summary:
 
     `has_completed` stays True if the operator aborts a complete rollout. `can_undo` is True if an undo is possible.
     It `is_waiting` for a master or a backup if its `message` explains a delay that no machine's step shows.
+    `skip_command` ends the wait for a worker that is offline in its turn, which is normal for some minutes.
     """
 
     kind: str
@@ -56,12 +57,40 @@ class Summary:
     has_completed: bool = False
     can_undo: bool = False
     is_waiting: bool = False
+    skip_command: str = ""
 
 
 class _State(NamedTuple):
     status: Status
     message: str
     is_waiting: bool = False
+    skip_command: str = ""
+
+
+def verb_for(order: Order) -> str:
+    """Return the word for a machine's turn in a restart, such as "rebooting", or "" for another kind of rollout."""
+    if order.kind != "restart":
+        return ""
+    return "rebooting" if order.target.get("what") == "machine" else "restarting"
+
+
+def retry_advice(summary: Summary) -> str:
+    """Return advice on how to go on after a failure. A wrong setting would only fail again."""
+    resume = Remedy("fix the cause, then run: ", Command(f"kairos rollout resume {summary.kind}"))
+    if summary.kind == "settings":
+        return Remedy("if a setting is wrong, correct the file and apply it again. Otherwise ", resume)
+    return resume
+
+
+def halt_advice(summary: Summary) -> str:
+    """Return the sentences that a command prints about a halted rollout."""
+    retry = retry_advice(summary)
+    return f"{retry[0].upper()}{retry[1:]}. {exit_advice(summary)}"
+
+
+def step_name(order: Order, step: str) -> str:
+    """Return a machine's step for people."""
+    return (verb_for(order) or step) if step == Step.APPLYING else step
 
 
 def exit_advice(summary: Summary) -> str:
@@ -79,7 +108,7 @@ def summarize(view: View, order: Order) -> Summary:
     turn = current_turn(view, order)
     late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
     rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
-    status, message, is_waiting = _status(view, order, turn)
+    status, message, is_waiting, skip_command = _status(view, order, turn)
     is_done = all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
     return Summary(
         kind=order.kind,
@@ -93,6 +122,7 @@ def summarize(view: View, order: Order) -> Summary:
         has_completed=order.has_completed or status is Status.COMPLETE or (status is Status.ABORTED and is_done),
         can_undo=order.previous not in (None, order.target),
         is_waiting=is_waiting,
+        skip_command=skip_command,
     )
 
 
@@ -100,7 +130,7 @@ def findings(summaries: Sequence[Summary]) -> Iterator[Finding]:
     """Yield a finding for each halted rollout, and for each machine that failed to catch up with a rollout later."""
     for each in summaries:
         failed = [row for row in each.machines if row["step"] == Step.FAILED]
-        resume = Remedy("fix the cause, then run: ", Command(f"kairos rollout resume {each.kind}"))
+        resume = retry_advice(each)
         if each.status is Status.HALTED:
             advice = Remedy(resume, ". ", exit_advice(each))
             yield Finding(
@@ -173,8 +203,8 @@ def _final_status(view: View, order: Order) -> _State:
 _ACTIVITY = {
     Phase.BACKUP: "taking a backup",
     Phase.DRAIN: "draining {}",
-    Phase.CHECK: "changing {}",
-    Phase.APPLY: f"changing {{}}, and waiting at most {READY_TIMEOUT / 60:.0f} min for Kubernetes to be ready there",
+    Phase.CHECK: "{verb} {}",
+    Phase.APPLY: f"{{verb}} {{}}, and waiting at most {READY_TIMEOUT / 60:.0f} min for Kubernetes to be ready there",
     Phase.UNCORDON: "uncordoning {}",
     Phase.LOCAL: "restarting {}",
 }
@@ -184,13 +214,14 @@ def _activity(view: View, order: Order, turn: Turn) -> _State:
     away = (view.masters & view.states.keys()) - view.alive - set(turn.machines)
     if any(view.states[peer].turn is turn for peer in away):
         return _obstacle(view, order)
+    verb = verb_for(order) or "changing"
     lost = [peer for peer in turn.machines if peer not in view.alive and peer not in view.masters]
     if lost and turn.phase is Phase.APPLY:
         is_unique = list(view.names.values()).count(view.name(lost[0])) == 1
         machine = view.name(lost[0]) if is_unique else lost[0].short
-        command = f"kairos rollout resume --skip {machine}"
-        return _State(Status.RUNNING, f"changing {list_names(view, lost)} (offline). To go on without it: {command}")
-    message = _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes")
+        message = f"{verb} {list_names(view, lost)}" + ("" if verb == "rebooting" else " (offline)")
+        return _State(Status.RUNNING, message, skip_command=f"kairos rollout resume --skip {machine}")
+    message = _ACTIVITY[turn.phase].format(list_names(view, turn.machines) or "the nodes", verb=verb)
     return _State(Status.RUNNING, message, is_waiting=turn.phase is Phase.BACKUP)
 
 

@@ -46,6 +46,9 @@ MAX_ERROR = 400
 MAX_FINDINGS = 3
 """Machines whose errors the status shows."""
 
+NEW_CONFIGURATION = "with its new configuration"
+"""The purpose of the restart that follows a start of the agent."""
+
 _RESTART_WAITING = FindingKind("restart-waiting", is_per_machine=True)
 
 
@@ -58,6 +61,7 @@ class LocalTurns:
         self._inventory = inventory
         self._waits: dict[str, tuple[float, str]] = {}  # by purpose: since when, and for what
         self._restarts: list[str] = []  # the purposes of the turns that this machine has
+        self._has_rollouts_turn = False
 
     async def run(self) -> None:
         """Publish an error in the ledger while Kubernetes rejects this machine's new arguments, until cancelled."""
@@ -89,9 +93,26 @@ class LocalTurns:
                 self._restarts.remove(purpose)
                 self._publish_restart()
 
+    async def restart_within_rollout(self) -> bool:
+        """Let a restart for a new configuration use the turn that this machine has in a rollout, and wait for its end.
+
+        Return True if there was one. Otherwise it would begin only after the rollout has reported success.
+        """
+        was_due = False
+        self._has_rollouts_turn = True
+        try:
+            while NEW_CONFIGURATION in (*self._waits, *self._restarts):
+                was_due = True
+                await asyncio.sleep(POLL)
+        finally:
+            self._has_rollouts_turn = False
+        return was_due
+
     def _publish_restart(self) -> None:
         entry = None
-        if self._restarts:
+        if NEW_CONFIGURATION in self._restarts and self._host.arguments_error:
+            entry = {"message": "going back to its previous arguments", "is_waiting": False}
+        elif self._restarts:
             entry = {"message": f"restarting {self._restarts[0]}", "is_waiting": False}
         elif self._waits:
             entry = {"message": min(self._waits.values())[1], "is_waiting": True}
@@ -133,6 +154,8 @@ class LocalTurns:
             failed = self._failed_master() if stops_at_failure else None
             self._rollouts.without_turns = ignored = self._without_turns(view, now - began)
             if view.me not in cluster.masters or (granted and granted.is_set() and failed is None):
+                return
+            if self._has_rollouts_turn and purpose == NEW_CONFIGURATION:
                 return
             down_timeout = ONLY_MASTER_DOWN_TIMEOUT if stops_at_failure and len(cluster.masters) == 1 else DOWN_TIMEOUT
             if (now - last_ready >= down_timeout or is_urgent()) and _active_master(view) is None:

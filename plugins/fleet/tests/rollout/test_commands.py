@@ -4,7 +4,7 @@ import asyncio
 import json
 import time
 from copy import deepcopy
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import pairwise
 from types import SimpleNamespace
 
@@ -272,3 +272,34 @@ async def test_no_wait_fails_if_a_machine_cannot_get_the_files(cluster, monkeypa
 
     monkeypatch.setattr(cluster.nodes[-1].action, "prepare", fetch)
     assert "the disk is full" in await cluster.start(wait=False, upload=lambda: cluster.nodes[0].peer)
+
+
+async def test_a_corrected_file_replaces_the_halted_rollout_without_a_warning(cluster, capsys):
+    cluster.nodes[1].action.error = FleetError("unknown flag")
+    error = await cluster.start()
+    for advice in (error, cluster.findings()[0].remedy, await cluster.rollout("status")):
+        assert advice.index("correct the file and apply it again") < advice.index("rollout resume")
+    halted = cluster.nodes[0].fleet.rollouts.activities()
+    activities = [asdict(each) | {"machines": list(map(str, each.machines))} for each in halted]
+    cluster.status = lambda: {"machines": [], "activities": activities}
+    cluster.nodes[1].action.error = None
+    capsys.readouterr()
+    assert await cluster.start(3) == ""
+    printed = capsys.readouterr()
+    assert "This replaces the halted rollout 'Set 2'." in printed.out
+    assert activities
+    assert "Warning" not in printed.err
+
+
+@pytest.mark.parametrize(("absence", "offers_skip"), [(1e9, False), (0, True)])
+async def test_a_reboot_is_called_so_and_skipping_is_offered_only_late(cluster, monkeypatch, absence, offers_skip):
+    monkeypatch.setattr("kairos_fleet.client.rollouts.LONG_ABSENCE", absence)
+    monkeypatch.setattr("kairos_app.cli.progress.REMINDER", 0)
+    cluster.nodes[2].action.gate.clear()
+    await cluster.start(kind="restart", target={**target_of(2), "what": "machine"}, wait=False)
+    await cluster.until(lambda: "w1" in cluster.log)
+    await cluster.nodes[2].stop()
+    output = await cluster.rollout("status", "--watch", "--timeout=1s")
+    assert "w1: rebooting" in output
+    assert "Still rebooting w1" in output
+    assert ("--skip w1" in output) == offers_skip

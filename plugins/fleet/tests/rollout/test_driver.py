@@ -246,7 +246,7 @@ async def test_abort_and_skip_end_the_wait_for_a_worker_that_is_lost_in_its_turn
     await cluster.start(wait=False)
     await cluster.until(lambda: "w1" in cluster.log)
     await cluster.nodes[2].stop()
-    assert "To go on without it: kairos rollout resume --skip w1" in await cluster.rollout("status")
+    assert "If it stays offline, go on without it: kairos rollout resume --skip w1" in await cluster.rollout("status")
     await cluster.rollout(*command.split())
     await cluster.until(lambda: not cluster.cordoned)
     assert await cluster.start(3) == ""

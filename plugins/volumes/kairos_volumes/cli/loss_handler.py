@@ -8,6 +8,7 @@ from kairos_volumes import orders
 from kairos_volumes.cli.after_loss import restore_lost_volumes
 from kairos_volumes.cli.handing_over import copy_backups, describe_loss
 from kairos_volumes.cli.last_backups import describe_last_backups
+from kairos_volumes.cli.newest_backups import name_newest_backups
 from kairos_volumes.settings import NAME
 
 
@@ -17,6 +18,8 @@ class VolumesLossHandler(LossHandler):
     def plan(self, loss: Loss) -> None:
         describe_last_backups(loss)
         describe_loss(loss)
+        if loss.successor:
+            name_newest_backups(loss)
 
     def save(self, loss: Loss) -> None:
         copy_backups(loss)
