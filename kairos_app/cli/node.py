@@ -26,6 +26,9 @@ from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss, Recovery
 from kairos_core.trust.signed_orders import ROLE
 
+USUAL_STEP = 45.0
+"""Seconds after which a step of the new machine's start is shown with its errors. A normal start has some too."""
+
 _EXAMPLES = examples(
     {
         "kairos node remove node-3 --dry-run": "Show what the removal of a machine would do.",
@@ -320,13 +323,20 @@ def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal
 
 
 def _wait_until_replaced(client: ApiClient, plan: Removal, progress: Progress) -> Removal:
+    from kairos_sdk.engine.start_progress import start_step
+
+    step = ""
+    usual = Progress(USUAL_STEP)
     while (latest := client.get("machines", plan["peer"], "replacement"))["state"] != "replaced":
         if latest["state"] == "present" or progress.is_over:
             raise ControlError(
                 f"{_label(plan)} is not replaced yet: {printable(latest['message']) or 'the request was withdrawn'}. "
                 f"To continue, run: kairos node replace {plan['peer'][-8:]}"
             )
-        progress.report(f"{_label(plan)}: {printable(latest['message'])}")
+        if start_step(latest["message"]) != step:
+            step = start_step(latest["message"])
+            usual = Progress(USUAL_STEP)
+        progress.report(f"{_label(plan)}: {printable(latest['message'] if usual.is_over else step)}")
         progress.pause()
     return {key: latest[key] for key in ("state", "message")}
 

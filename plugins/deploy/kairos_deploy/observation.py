@@ -57,6 +57,10 @@ PATIENCE = {
 MAX_BACKOFF = 330.0
 """Seconds until the kubelet has tried again to pull an image or to start a container. It pauses for at most 300."""
 
+USUAL_FOR = 30.0
+"""Seconds for which the reason of a usual obstacle is not shown. The first pods of every cluster fail at first."""
+
+_USUAL = (Cause.ERROR, Cause.PROBE, Cause.STARTING, Cause.UNSCHEDULED, Cause.NODE, Cause.NO_ANSWER)
 _RETRIED = (Cause.RATE_LIMIT, Cause.IMAGE, Cause.DENIED, Cause.ERROR)
 
 _SELECTOR = "=".join(LABEL)
@@ -95,6 +99,7 @@ class Observation:
         # A failing pod alternates between states, so the time in each one adds up.
         lasted: defaultdict[Cause, float] = defaultdict(float)
         previous: Obstacle | None = None
+        shown = ""
         while obstacle := await self._look():
             if obstacle.cause is Cause.CHOICE:
                 _say(f"The cluster's DNS starts when {obstacle.reason}.")
@@ -112,13 +117,16 @@ class Observation:
                     _say("Warning: k3s has not created CoreDNS. Unless you run another DNS, pods resolve no names.")
                     return
                 raise DeployError(await self._describe_failure(obstacle))
+            line = _progress(obstacle, now - start)
             if previous is None or previous.cause is not obstacle.cause:
-                _say(_progress(obstacle))
+                if line != shown:
+                    _say(line)
+                    shown = line
                 if not lasted[obstacle.cause] and _patience(obstacle, unix_start) > PATIENCE[obstacle.cause]:
                     _say(f"Kubernetes tries again within five minutes. To try now: kubectl delete pods {_PODS}")
                 reminder.postpone()
             else:
-                reminder.remind(_progress(obstacle))
+                reminder.remind(line)
             previous = obstacle
             last_look = now
             await sleep(POLL)
@@ -208,9 +216,11 @@ def _addresses(node: Object) -> list[str]:
     return [each["address"] for each in node.get("status", {}).get("addresses") or ()]
 
 
-def _progress(obstacle: Obstacle) -> str:
+def _progress(obstacle: Obstacle, waited: float) -> str:
     subjects = {Cause.NODE: "the nodes", Cause.NO_ANSWER: "the API server"}
     subject = subjects.get(obstacle.cause, "the cluster's DNS")
+    if obstacle.cause in _USUAL and waited < USUAL_FOR:
+        return f"Waiting for {subject}"
     return f"Waiting for {subject}: {obstacle.reason}"
 
 

@@ -18,7 +18,7 @@ from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import AgentStatus, Machine, on_each, raise_for
 from kairos_deploy.processes import KAIROS, DeployError, follow_kairos, interruptible, run, run_kairos
-from kairos_sdk.service.log_parser import without_log_error
+from kairos_sdk.engine.start_progress import start_step
 
 POLL = 2.0
 """Seconds between status requests. Each starts Python on a machine that is busy starting Kubernetes."""
@@ -55,7 +55,7 @@ class _Progress:
         self._has_failed = False
 
     def note(self, status: AgentStatus, now: float) -> None:
-        step = without_log_error(str(status))
+        step = str(replace(status, message=start_step(status.message)))
         if step != self._step:
             self._step = step
             self._step_since = now
@@ -70,10 +70,10 @@ class _Progress:
         return self._has_failed and len(self._failures) >= FAILED_ATTEMPTS and now > self._failures[0] + FAILED_FOR
 
     def shown(self, status: AgentStatus, now: float) -> AgentStatus:
-        """Return the status to print. It has the errors of the engine's log only after a failure or a stall."""
+        """Return the status to print. It has the engine's errors only after a failure or a stall."""
         if status.has_failed or now > self._step_since + STALLED_FOR:
             return status
-        return replace(status, message=without_log_error(status.message))
+        return replace(status, message=start_step(status.message))
 
 
 class Follower:

@@ -30,6 +30,8 @@ class _RestartFollower(Follower):
         super().__init__(machine, bridge, time.monotonic(), timeout, awaits_restore=False, quotes_cluster=False)
         # The status is empty if the agent has just been restarted.
         self._calm_since: float | None = -math.inf if machine.status.is_ready else None
+        self._is_restarting = False
+        self._has_restarted = False
 
     @property
     def is_done(self) -> bool:
@@ -43,6 +45,8 @@ class _RestartFollower(Follower):
     async def refresh(self) -> None:
         await self._machine.refresh_status()
         status = self._machine.status
+        self._has_restarted |= self._is_restarting and not status.is_ready
+        self._is_restarting = bool(status.restart)
         if not status.is_ready or status.restart:
             self._calm_since = None
         elif self._calm_since is None:
@@ -53,7 +57,9 @@ class _RestartFollower(Follower):
             return str(status)
         if self.is_done:
             return ""  # the result is not known yet
-        return status.restart or "checking that Kubernetes keeps running"
+        if status.restart and not self._has_restarted:
+            return status.restart
+        return "checking that Kubernetes keeps running"
 
 
 async def wait_for_restart(machine: Machine, bridge: Bridge, timeout: float) -> None:

@@ -275,3 +275,10 @@ async def test_an_api_server_may_fail_for_a_while_but_not_for_good(scene):
 async def test_an_invalid_object_is_an_error_and_no_crash(scene):
     scene.nodes[0]["metadata"]["annotations"]["k3s.io/node-args"] = "{"
     assert "invalid object" in await scene.failure()
+
+
+async def test_the_error_of_a_first_pod_is_shown_only_if_it_lasts(scene, capsys):
+    await scene.add_dns(CREATING, ("FailedCreatePodSandBox", "no subnet.env"))
+    scene.due = {20: lambda: scene.set_status(READY)}
+    await scene.wait()
+    assert capsys.readouterr().out.splitlines() == ["Waiting for the cluster's DNS"]

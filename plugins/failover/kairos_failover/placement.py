@@ -133,7 +133,7 @@ def obstacle_to_moves(layout: Layout) -> str:
     if layout.room < 2:
         is_master_free = layout.master in layout.places and not layout.pod_on_master
         return "it keeps them off the only master" if is_master_free else "no other node can run its pods"
-    return f"somebody has set its replicas to {replicas}" if replicas < 2 else ""
+    return f"its replicas are set to {replicas}" if replicas < 2 else ""
 
 
 def pod_to_move(layout: Layout) -> Pod | None:

@@ -167,8 +167,8 @@ async def test_each_single_point_of_failure_gets_one_note_with_its_machine(host,
 
 async def test_the_note_on_dns_says_why_its_pods_are_not_spread(host, objects):
     objects.items += [dns("a")]
-    [found] = await notes(host, obstacles={"coredns": "somebody has set its replicas to 1"})
-    assert found.message.endswith("Kairos does not spread its pods: somebody has set its replicas to 1")
+    [found] = await notes(host, obstacles={"coredns": "its replicas are set to 1"})
+    assert found.message.endswith("Kairos does not spread its pods: its replicas are set to 1")
 
 
 async def test_a_service_with_pods_on_the_only_master_and_elsewhere_is_named(host, objects):

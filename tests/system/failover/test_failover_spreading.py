@@ -106,4 +106,4 @@ async def test_dns_and_traefik_are_spread_and_the_laptop_names_the_remaining_ris
 
 
 def is_explained(notes):
-    return notes["loss-stops-ingress"]["message"].endswith("somebody has set its replicas to 1")
+    return notes["loss-stops-ingress"]["message"].endswith("its replicas are set to 1")

@@ -24,6 +24,7 @@ from kairos_fleet.recovery.choices import Cluster, Machine, forced_masters
 from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, Progress, Request, State, Task
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.engine.start_progress import start_step
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 
 POLL = 0.25
@@ -34,8 +35,8 @@ SILENCE = 60.0
 START = READY_TIMEOUT
 """Seconds that a command waits for new masters, unless they are still starting. They continue without the command."""
 
-USUAL_START = 120.0
-"""Seconds after which a command that waits for new masters also says when it will give up."""
+USUAL_START = 60.0
+"""Seconds after which a command that waits for new masters also shows their errors, and when it will give up."""
 
 _ROLE_ORDER = "role"
 """The kind of the signed orders of `kairos role set`."""
@@ -238,8 +239,9 @@ class Session:
         failure = "the masters are not ready after {:.0f} s. They keep trying; watch them with: kairos status --watch"
 
         def describe() -> str:
-            limit = f", for at most {longest:.0f} s" if time.monotonic() - began >= USUAL_START else ""
-            return f"{self._describe_unready()}{limit}"
+            if time.monotonic() - began < USUAL_START:
+                return self._describe_unready(start_step)
+            return f"{self._describe_unready(str)}, for at most {longest:.0f} s"
 
         with self.waiting(describe):
             for _ in self._polls(longest, failure.format(longest)):
@@ -261,10 +263,10 @@ class Session:
             if holds(self.cluster):
                 return
 
-    def _describe_unready(self) -> str:
+    def _describe_unready(self, shorten: Callable[[str], str]) -> str:
         cluster = self.cluster
         waiting = [each for each in cluster.masters if each not in cluster.ready_masters]
-        return "; ".join(f"{each.name}: {_why_unready(each)}" for each in waiting) or "the masters"
+        return "; ".join(f"{each.name}: {shorten(_why_unready(each))}" for each in waiting) or "the masters"
 
     def _request(self, task: Task, node: Machine) -> Request:
         name = secrets.token_hex(8)

@@ -215,6 +215,8 @@ def _activity(view: View, order: Order, turn: Turn) -> _State:
     if any(view.states[peer].turn is turn for peer in away):
         return _obstacle(view, order)
     verb = verb_for(order) or "changing"
+    if turn.machines and all(view.step(peer, order) is Step.REVERTING for peer in turn.machines):
+        verb = "reverting"
     lost = [peer for peer in turn.machines if peer not in view.alive and peer not in view.masters]
     if lost and turn.phase is Phase.APPLY:
         is_unique = list(view.names.values()).count(view.name(lost[0])) == 1
