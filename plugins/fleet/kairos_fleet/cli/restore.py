@@ -146,6 +146,7 @@ def move_master(  # noqa: PLR0913 - one parameter for each option
         advise_on_kubeconfig(session)
         return
     finish(session, "The cluster runs", timeout)
+    say("The other machines now reconnect to it. Until then, they are not ready.")
     print_lines(colleagues.settle(is_restore=False))
     advise_on_kubeconfig(session)
 
