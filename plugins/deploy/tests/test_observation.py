@@ -279,6 +279,6 @@ async def test_an_invalid_object_is_an_error_and_no_crash(scene):
 
 async def test_the_error_of_a_first_pod_is_shown_only_if_it_lasts(scene, capsys):
     await scene.add_dns(CREATING, ("FailedCreatePodSandBox", "no subnet.env"))
-    scene.due = {20: lambda: scene.set_status(READY)}
+    scene.due = {STEP: lambda: scene.set_status(READY)}
     await scene.wait()
     assert capsys.readouterr().out.splitlines() == ["Waiting for the cluster's DNS"]

@@ -193,8 +193,9 @@ async def _rollouts(call: Call) -> Response:
         for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
     ]
     rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
-    # The commands of 0.3.0 fail on a rollout with an unknown key, so this field has a list of its own.
+    # The commands of 0.3.0 fail on a rollout with an unknown key, so these fields have places of their own.
     waiting = [each["id"] for each in rollouts if each.pop("is_waiting")]
+    skip_commands = {each["id"]: each.pop("skip_command") for each in rollouts}
     return json_response(
         {
             "cluster": fleet.host.me.cluster,
@@ -205,6 +206,7 @@ async def _rollouts(call: Call) -> Response:
             },
             "rollouts": rollouts,
             "waiting": waiting,
+            "skip_commands": skip_commands,
             "definition": fleet.definitions.with_kept_files().to_json(),
             "differences": [each.to_json() for each in fleet.definitions.differences()],
             "successors": {

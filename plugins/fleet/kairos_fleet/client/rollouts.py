@@ -152,7 +152,9 @@ class RolloutClient:
     def summaries(self) -> list[Summary]:
         """Return the last rollout of each kind, oldest first."""
         document = self.api.get("rollouts")
-        return [_summary(each, document.get("waiting")) for each in document["rollouts"]]
+        commands = document.get("skip_commands", {})  # an older agent has this advice in the message
+        summaries = (_summary(each, document.get("waiting")) for each in document["rollouts"])
+        return [replace(each, skip_command=commands.get(each.id, "")) for each in summaries]
 
     def orders(self) -> Mapping[str, Order]:
         """Return the verified rollout orders that this command is based on, keyed by kind, oldest first."""
