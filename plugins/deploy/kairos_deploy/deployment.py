@@ -162,9 +162,7 @@ class Deployment:
         if has_cluster:
             blank = [machine for machine in changing if not is_installed(machine)]
             await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
-        await self._wait_for_cluster(config, bridge)
-        for machine in repaired:
-            await self._confirm_update(machine, config, bridge)
+        await self._wait_for_cluster(config, bridge, repaired)
         config.mark_deployed()
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
@@ -181,7 +179,8 @@ class Deployment:
         await check_kubectl(bridge, self._options.bridge)
         self._print_next_steps(bridge)
 
-    async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge) -> None:
+    async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge, repaired: Sequence[Machine]) -> None:
+        """Wait until all machines are ready. The `repaired` ones have got an update while they were not."""
         election = self._masters.election
         on_failure = partial(election.continue_without, nodes_to_start=config.summary.nodes_to_start)
         wait = partial(wait_until_ready, awaits_restore=config.summary.awaits_restore)
@@ -198,6 +197,8 @@ class Deployment:
             restic.cancel()
             await asyncio.wait({restic})
         await wait(await election.finish(), bridge, self._options.timeout)
+        for machine in repaired:
+            await self._confirm_update(machine, config, bridge)
 
     def _print_next_steps(self, bridge: Bridge) -> None:
         if any(machine.status.lacks_pod_network for machine in self._machines):
