@@ -32,7 +32,8 @@ Limits of a revocation:
 - Its kubelet's certificate stays valid, and with k3s so does the workers' join token. Masters now delete new nodes
   that belong to no member, but that takes seconds: close port 6443 to all but the VPN (p2p.vpn.firewall), and check
   `kubectl get nodes` for unknown nodes that joined earlier.
-- Anyone who has the machine can read its disk. Disconnected machines trust it until they receive the revocation."""
+- Anyone who has the machine can read its disk. Disconnected machines trust it until they receive the revocation.
+- It does not lock out someone who has the operator key. For that: kairos operator create --replace"""
 
 OF_A_MASTER = """\
 A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
@@ -53,6 +54,11 @@ OF_THE_DATABASE = """\
 A master has the password of the external database, and so has a worker whose configuration names it. Whoever reaches
 the database with it can read and change all objects, including Secrets. Change the password in the database, put the
 new p2p.auto.ha.external_db into a file, and run: kairos apply FILE --role master"""
+
+OF_A_LAPTOP = """\
+This does not lock out someone who has the operator key: their laptop gets a new identity when its bridge starts again,
+and joins with that key. Its kubeconfig stays valid too. To lock an administrator out, follow "Remove an administrator"
+in the manual, which replaces the key: kairos operator create --replace"""
 
 
 @click.command()
@@ -85,6 +91,8 @@ def revoke(  # noqa: PLR0913 - one for each option
 
     NODE is a machine name, a peer id, or the last eight characters of a peer id. All other machines reject it and get a
     new network secret, and a master deletes its pods and its node. It is safe to run the command again.
+
+    This does not lock out an administrator's laptop. Only a new operator key does: kairos operator create --replace
     """
     signer = Signer.require(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
@@ -98,7 +106,9 @@ def revoke(  # noqa: PLR0913 - one for each option
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
     past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
-    click.echo("\n".join(_announcement(subject, plan, past, other)))
+    # A stolen node can call itself a bridge, so this changes only the text.
+    is_laptop = not (subject["is_master"] or past or other) and _is_bridge(signer, subject)
+    click.echo("\n".join(_announcement(subject, plan, past, other, is_laptop=is_laptop)))
     if signer.client.status().get("has_external_datastore"):
         click.echo(OF_THE_DATABASE)
     warn_of_erasure(signer.client, find_removal(signer.client, subject["peer"]))
@@ -111,15 +121,20 @@ def revoke(  # noqa: PLR0913 - one for each option
         advice="To also exclude an unknown machine, add: --without NODE",
     )
     signer.send(signer.sign(REVOKE, subject["peer"], _body(signer, subject)))
-    click.echo(f"{_label(subject)} is revoked.")
+    revoked = f"The present identity of {_label(subject)}" if is_laptop else _label(subject)
+    click.echo(f"{revoked} is revoked.")
     if no_wait:
         timeout = 0
     if plan is not None:
         rotate(signer, plan, timeout)
     signer.confirm_undisputed()
     record_theft(signer, subject["peer"], subject["name"])
-    click.echo("\n".join(map(printable, _outcome(subject, _await_report(signer, subject, timeout)))))
-    click.echo(f"{LIMITS}\n{OF_A_MASTER}\n{OF_THE_HTTPS_CA}" if subject["is_master"] else LIMITS)
+    report = _await_report(signer, subject, timeout)
+    if is_laptop and not (report.get("secrets") or report.get("message")):
+        click.echo(OF_A_LAPTOP)
+    else:
+        click.echo("\n".join(map(printable, _outcome(subject, report))))
+        click.echo(f"{LIMITS}\n{OF_A_MASTER}\n{OF_THE_HTTPS_CA}" if subject["is_master"] else LIMITS)
     if plan is None:
         raise ControlError(
             "the network secret was not rotated, so the revoked machine can rejoin with a new identity. See: kairos "
@@ -142,6 +157,11 @@ def _find(signer: Signer, text: str) -> Subject:
     if subject["node"] or not (row := known.get(subject["peer"])):
         return subject
     return {**subject, "node": row["name"] and kubernetes_name(row["name"]), **row}
+
+
+def _is_bridge(signer: Signer, subject: Subject) -> bool:
+    rows = signer.client.get("machines")
+    return any(row["peer"] == subject["peer"] and row["kind"] == "operator" for row in rows)
 
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
@@ -173,16 +193,24 @@ def _plan(signer: Signer, without: set[PeerId]) -> RotationPlan | None:
         return None
 
 
-def _announcement(subject: Subject, plan: RotationPlan | None, past: str, other_cluster: str = "") -> Iterator[str]:
+def _announcement(
+    subject: Subject, plan: RotationPlan | None, past: str, other_cluster: str = "", *, is_laptop: bool = False
+) -> Iterator[str]:
     role = "is a master" if subject["is_master"] else past or "is not a master"
     if other_cluster:
         role = f"may be a master of the cluster {other_cluster[:64]!a}"
+    if is_laptop:
+        role = "is a laptop or another computer with a bridge"
     answers = "answers" if subject["alive"] else "does not answer"
     yield f"{_label(subject)} {role}, and {answers}."
     if past:
         yield OF_A_KEY_HOLDER
         yield OF_THE_HTTPS_CA
-    yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
+    if is_laptop:
+        yield "Only its present identity will be banned."
+        yield OF_A_LAPTOP
+    else:
+        yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
     if keys := subject.get("values"):  # older agents do not report them
         yield "It wrote these names and values, which will be ignored. Set those that you need again:"
         yield from (f"  {printable(key)}" for key in keys)

@@ -57,6 +57,23 @@ def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyP
     assert f"lost with {PEER}" in CliRunner().invoke(revoke.revoke, ["stolen", "--force", "--dry-run"]).stdout
 
 
+@pytest.mark.parametrize("kind", ["operator", "node"])
+def test_the_plan_promises_a_permanent_ban_only_for_a_node(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
+    subject = {"peer": PEER, "name": "stolen", "is_master": False, "is_me": False, "alive": True}
+    client = fake_signer().client
+    others = client.get
+    client.get = lambda *path: [{"peer": PEER, "kind": kind}] if path == ("machines",) else others(*path)
+    signer = SimpleNamespace(other_cluster=lambda _: "", client=client)
+    monkeypatch.setattr(revoke.Signer, "require", lambda *_: signer)
+    monkeypatch.setattr(revoke, "_find", lambda *_: subject)
+    monkeypatch.setattr(revoke, "_plan", lambda *_: None)
+    monkeypatch.setattr(revoke, "key_holder_reason", lambda *_: "")
+    monkeypatch.setattr(revoke, "warn_of_losses", lambda *_: None)
+    plan = CliRunner().invoke(revoke.revoke, ["stolen", "--dry-run"], catch_exceptions=False).stdout
+    assert ("banned permanently" in plan) == (kind == "node")
+    assert ("kairos operator create --replace" in plan) == (kind == "operator")
+
+
 def test_the_plan_for_a_former_master_names_the_ca_for_https() -> None:
     subject = {"peer": PEER, "name": "stolen", "is_master": False, "alive": False}
     assert "kairos https untrust" in "".join(_announcement(subject, None, "was a master"))

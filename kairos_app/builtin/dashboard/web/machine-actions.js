@@ -86,7 +86,7 @@ export function openRevoke({ label, peer }) {
   const title = `Revoke ${label}`;
   perform({
     name: "revoke", values: { node: peer }, title, label: "Revoke the machine", isDangerous: true, command: shellCommand("kairos", "revoke", peer),
-    effect: "Use this for a lost or stolen machine. The machine is permanently banned from the network.",
+    effect: "Use this for a lost or stolen machine. The machine is permanently banned from the network. That does not lock out someone who has the operator key.",
     unsigned: () => open(title, h("p", null, "To revoke a lost or stolen machine, the network needs an operator key first:"), command("kairos operator create")),
   });
 }
