@@ -227,6 +227,10 @@ class Engine(ABC):
         """
         return ()
 
+    def image_cleanup(self) -> str:
+        """Return the shell command with which a user deletes this machine's unused container images, or ""."""
+        return ""
+
     async def describe_node(self) -> Mapping[str, Any]:
         """Return this Node's `conditions` and its number of `pods`; see `OwnNode.describe`. Raises EngineError."""
         return {}

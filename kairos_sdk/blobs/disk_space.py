@@ -101,7 +101,7 @@ class DiskCheck:
             low = self._low_bytes(disk)
             enough = low + int(min(RECOVERY_SHARE * disk.size, low))
             if disk.free < (enough if point in self._lacks_bytes else low):
-                of_bytes[point] = _space_finding(machine, disk, enough)
+                of_bytes[point] = _space_finding(machine, disk, enough, self._image_cleanup(disk))
             low = int(LOW_SHARE * disk.inodes)
             enough = low + int(RECOVERY_SHARE * disk.inodes)
             if disk.free_inodes < (enough if point in self._lacks_inodes else low):
@@ -109,6 +109,13 @@ class DiskCheck:
         self._lacks_bytes = set(of_bytes)
         self._lacks_inodes = set(of_inodes)
         return [*of_bytes.values(), *of_inodes.values()]
+
+    def _image_cleanup(self, disk: DiskSpace) -> str:
+        """Return the command that deletes unused images, if Kubernetes has its data on this disk."""
+        if self._engine is None or not (command := self._engine.image_cleanup()):
+            return ""
+        devices = {each.device for each in measure_disks(self._engine.data_directories())}
+        return command if disk.device in devices else ""
 
     def _low_bytes(self, disk: DiskSpace) -> int:
         low = min(int(LOW_SHARE * (disk.used + disk.free)), MAX_LOW_BYTES)
@@ -119,10 +126,16 @@ class DiskCheck:
         return max(low, kubelet_reserve(self._engine, disk.size))
 
 
-def _space_finding(machine: str, disk: DiskSpace, enough: int) -> Finding:
+def _space_finding(machine: str, disk: DiskSpace, enough: int, cleanup: str) -> Finding:
     free = f"{format_size(disk.free)} of {format_size(disk.used + disk.free)} are free"
+    images = Remedy(
+        f"To delete unused images, which must then be pulled or imported again, run on {machine}: ",
+        Command(cleanup),
+        ". ",
+    )
     remedy = Remedy(
         f"delete files or enlarge the disk, until more than {format_size(enough)} are free. ",
+        images if cleanup else "",
         f"To find the largest directories, run on {machine}: ",
         Command(f"sudo du -xh -d 4 {shlex.quote(disk.mount_point)} | sort -h | tail -20"),
     )

@@ -2,6 +2,7 @@
 
 import os
 import subprocess
+from dataclasses import replace
 
 import pytest
 
@@ -49,6 +50,15 @@ def test_the_advice_names_the_space_that_ends_the_problem():
     assert finding.subject == "node-1 /data"
     assert finding.message == "the disk /data of node-1 is nearly full: 5.0 GB of 100.0 GB are free"
     assert "more than 12.0 GB are free" in finding.remedy
+
+
+def test_the_advice_for_the_disk_of_kubernetes_begins_with_the_unused_images(tmp_path):
+    engine = FakeEngine()
+    engine.data_directories = lambda: [tmp_path]
+    engine.image_cleanup = lambda: "sudo prune"
+    of_kubernetes = replace(disk(5), mount_point="/", device=tmp_path.stat().st_dev)
+    found = DiskCheck(engine).examine("node-1", [of_kubernetes, replace(disk(5), device=-1)])
+    assert [[command.split()[1] for command in each.commands] for each in found] == [["prune", "du"], ["du"]]
 
 
 @pytest.mark.parametrize("problem", [disk(1), disk(50, free_inodes=1)], ids=["bytes", "inodes"])
