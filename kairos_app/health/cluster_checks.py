@@ -347,7 +347,7 @@ def _engines(it: ClusterFacts) -> Iterator[Finding]:
     for peer in failed[:MAX_MACHINES]:
         name = it.name_of(peer)
         message = f"{name}: {it.view.reports[peer].message}"
-        remedy = Remedy(f"on {name}: ", Command("kairos doctor"))
+        remedy = it.situation.doctor_advice(peer)
         yield Finding("other nodes", Severity.WRONG, message, remedy, kind=_KUBERNETES_FAILED, subject=name)
     if (more := len(failed) - MAX_MACHINES) > 0:
         message = f"Kubernetes has failed on {more} more of the machines"

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from kairos_core.health.situation import Situation
-from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
+from kairos_core.model import Finding, PeerId, Severity
 
 MAX_NAMED = 8
 """Maximum peers of each kind in one entry. Without it, the entries of a network with many NATs grow quadratically."""
@@ -74,7 +74,7 @@ def examine_reach(it: Situation, reaches: Mapping[PeerId, Connectivity]) -> Iter
             "other tunnels",
             Severity.WRONG,
             message,
-            Remedy(f"on {it.name_of(worst)}: ", Command("kairos doctor")),
+            it.doctor_advice(worst),
             code="tunnels-missing",
             subject=it.name_of(worst),
         )

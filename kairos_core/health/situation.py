@@ -49,6 +49,12 @@ class Situation:
         shown = names if len(names) <= FEW_SILENT + 1 else [*names[:FEW_SILENT], f"{len(names) - FEW_SILENT} more"]
         return " and ".join(filter(None, (", ".join(shown[:-1]), shown[-1])))
 
+    def doctor_advice(self, peer: PeerId) -> str:
+        """Return how to see all findings of another machine. Asking it from here needs the operator key."""
+        if self.view.mandate is None:
+            return Remedy(f"on {self.name_of(peer)}: ", Command("kairos doctor"))
+        return Command(f"kairos doctor {self.unique_name_of(peer)}")
+
     def is_silent(self, peer: PeerId) -> bool:
         """Return True if a machine has had enough time to answer, but does not answer."""
         return peer not in self.view.alive and peer not in self.arriving

@@ -119,7 +119,7 @@ def _of_machines(view: View) -> Iterator[Problem]:
             yield _offline(each, view.summary)
         # A rollout limits each start itself, and reports a failure. Several slow starts in a row must not add up.
         if each.state in ("waiting", "starting") and not each.is_in_maintenance:
-            remedy = Remedy(f"on {each.name}: ", Command("kairos doctor"))
+            remedy = Command(f"kairos doctor {each.name}")
             yield _of_machine(each, _NOT_READY, f"Kubernetes is not ready on {each.name}: {each.message}", remedy)
 
 
