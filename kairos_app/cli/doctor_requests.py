@@ -7,31 +7,18 @@ from contextlib import suppress
 from typing import Any
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.arrivals import await_arrivals
 from kairos_core.errors import KairosError
 from kairos_core.model import Command, Finding, Remedy, Severity
 
-ARRIVAL_TIMEOUT = 20.0
-"""The most seconds to wait until a new bridge knows which machines are offline. It usually takes seven."""
-
 
 def read_findings(client: ApiClient) -> list[dict[str, Any]]:
-    """Return the findings of the agent or bridge. Raises ControlError.
-
-    To a new bridge, a machine without power looks like one that is starting, so this waits until it can tell.
-    """
-    progress = Progress(ARRIVAL_TIMEOUT)
+    """Return the findings of the agent or bridge, once it knows which machines are offline. Raises ControlError."""
     findings: list[dict[str, Any]] = client.get("doctor")
-    if not any(each.get("code") == "machines-starting" for each in findings) or not is_bridge(client):
-        return findings
-    while _has_arriving_nodes(client) and not progress.is_over:
-        progress.report("Waiting for all machines to answer")
-        progress.pause()
-    return list(client.get("doctor"))
-
-
-def _has_arriving_nodes(client: ApiClient) -> bool:
-    return any(each["kind"] == "node" and each["state"] == "arriving" for each in client.status()["machines"])
+    if findings and findings[0]["verdict"] != "ok" and is_bridge(client):
+        await_arrivals(client, client.status())
+        return list(client.get("doctor"))
+    return findings
 
 
 def is_bridge(client: ApiClient) -> bool:

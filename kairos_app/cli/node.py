@@ -9,7 +9,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
-from kairos_app.cli.doctor_requests import ARRIVAL_TIMEOUT
+from kairos_app.cli.arrivals import ARRIVAL_TIMEOUT
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.key_holders import key_holder_reason

@@ -54,6 +54,10 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
 
     def read() -> str:
         document = client.status()
+        if not watch and document["me"].get("kind") == "operator":
+            from kairos_app.cli.arrivals import await_arrivals
+
+            document = await_arrivals(client, document)
         machine = None if node is None else _find_machine(document, node)
         if as_json:
             return json.dumps(machine or document, indent=None if watch else 2)

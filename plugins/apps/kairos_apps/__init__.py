@@ -14,7 +14,7 @@ from kairos_core.interfaces.loss import LossHandler
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register("apps", AppsJob, needs_root=False)
+    register("apps", AppsJob, settings=VpnSettings, section="p2p.vpn", needs_root=False)
     register("private-ports", PrivatePortsJob, settings=AppSettings, section="p2p.apps")
     register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn")
     register("service-ports", ServicePortsJob, settings=VpnSettings, section="p2p.vpn")

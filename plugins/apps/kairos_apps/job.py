@@ -24,7 +24,7 @@ from kairos_apps.listing import (
     responsible_master,
 )
 from kairos_apps.settings import AppSettings
-from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream
+from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream, VpnSettings
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import clean
@@ -53,7 +53,8 @@ class AppsJob(Job):
     Every member reports the problems.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, vpn: VpnSettings | None = None) -> None:
+        self._pool = (vpn or VpnSettings()).pool
         self._host: JobHost | None = None
         self._publisher: IngressPublisher | None = None
         self._monitor: Monitor | None = None
@@ -95,7 +96,7 @@ class AppsJob(Job):
             verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
             findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
         findings += _notes_in(health_entry(self._host, WORKLOAD_HEALTH))
-        findings += examine_lan_only(self._host)
+        findings += examine_lan_only(self._host, self._pool)
         broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
         problems = _problems_in(responsible_master(self._host)[1])
         return [*findings, *(each for each in problems if (each.code, each.subject) not in broken)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, ip_address
 
 from kairos_apps.listing import Application, applications
 from kairos_core import MAX_ROUTES, Finding, JobHost, Severity
@@ -12,12 +12,15 @@ from kairos_sdk.overlay.entries import VPN_TOPIC
 from kairos_sdk.text import clean
 
 
-def examine_lan_only(host: JobHost) -> Iterator[Finding]:
-    """Yield one note for all applications whose load balancer has only a private address outside the VPN."""
+def examine_lan_only(host: JobHost, pool: IPv4Network | None = None) -> Iterator[Finding]:
+    """Yield one note for all applications whose load balancer has only a private address outside the VPN.
+
+    `pool` is the configured range of the VPN. A bridge without a tunnel knows no other.
+    """
     listed = applications(host)
-    if not listed or host.vpn_subnet is None or not any(each.is_in_vpn for each in host.cluster_members()):
+    if not listed or (subnet := _vpn_subnet(host, pool)) is None:
         return
-    reachable = [host.vpn_subnet, *_advertised_subnets(host)]
+    reachable = [subnet, *_advertised_subnets(host)]
     found = {each.host: address for each in listed if (address := _lan_address(each, reachable))}
     if not found:
         return
@@ -27,6 +30,17 @@ def examine_lan_only(host: JobHost) -> Iterator[Finding]:
         message += f" ({len(found)} applications have such an address)"
     remedy = f"to use it from elsewhere, add a subnet route for {address}/32: see p2p.vpn.routes and accept_routes"
     yield Finding("applications", Severity.NOTE, message, remedy, code="applications-lan-only")
+
+
+def _vpn_subnet(host: JobHost, pool: IPv4Network | None) -> IPv4Network | None:
+    """Return the range of the VPN, or None if that is unknown, or no machine is in the VPN."""
+    in_vpn = [each for each in host.cluster_members() if each.is_in_vpn]
+    if not in_vpn:
+        return None
+    if host.vpn_subnet or not host.is_bridge or pool is None:
+        return host.vpn_subnet
+    # Another overlay may not use `p2p.vpn`.
+    return pool if all(ip_address(each.address) in pool for each in in_vpn if each.address) else None
 
 
 def _lan_address(application: Application, reachable: Sequence[IPv4Network]) -> IPv4Address | None:

@@ -17,15 +17,19 @@ class HostInVpn(FakeJobHost):
     vpn_subnet = IPv4Network("10.1.0.0/24")
 
 
-def notes(directory, addresses, routes):
-    master = Member(PeerId(b"\1" * 32), "node-2", "kairos", is_in_vpn=True)
-    host = HostInVpn(directory)
+class BridgeWithoutTunnel(FakeJobHost):
+    is_bridge = True
+
+
+def notes(directory, addresses, routes, kind=HostInVpn, pool=None):
+    master = Member(PeerId(b"\1" * 32), "node-2", "kairos", "10.1.0.2", is_in_vpn=True)
+    host = kind(directory)
     host.others = [master]
     host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({master.peer}))
     rows = [[name, 0, "", False] for name in ("wiki.kairos", "shop.kairos")]
     host.topics[TOPIC] = {master.peer: {"hosts": rows, "addresses": [addresses]}}
     host.topics[VPN_TOPIC] = {master.peer: {"routes": routes}}
-    return list(examine_lan_only(host))
+    return list(examine_lan_only(host, pool))
 
 
 @pytest.mark.parametrize("routes", [[], ["0.0.0.0/0"], ["192.168.7.0/24", "fd00::/64", None], 7])
@@ -41,3 +45,8 @@ def test_all_applications_with_a_lan_address_share_one_note(tmp_path, routes):
 )
 def test_an_address_that_works_everywhere_needs_no_note(tmp_path, addresses, routes):
     assert not notes(tmp_path, addresses, routes)
+
+
+@pytest.mark.parametrize(("pool", "count"), [("10.1.0.0/24", 1), ("10.9.0.0/24", 0)])
+def test_a_bridge_without_a_tunnel_uses_the_configured_range_if_the_machines_do(tmp_path, pool, count):
+    assert len(notes(tmp_path, [LAN], [], BridgeWithoutTunnel, IPv4Network(pool))) == count

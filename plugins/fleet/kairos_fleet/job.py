@@ -141,11 +141,12 @@ class FleetJob(Job):
         return (*([halted] if statuses else []), *(metric for part in parts for metric in part.metrics()))
 
     def _lacks_backups(self) -> bool:
-        """Return True if this node runs Kubernetes outside an elected cluster, where no master takes backups."""
+        """Return True if Kubernetes runs outside an elected cluster, where no master takes backups."""
         host = self._host
         if host is None or host.has_automatic_roles or not self._backup.enable:
             return False
-        return host.cluster is None and host.me.role not in (None, Role.NONE)
+        machines = host.cluster_members() if host.is_bridge else [host.me]
+        return host.cluster is None and any(each.role not in (None, Role.NONE) for each in machines)
 
 
 async def fleet_of(node: JobHost | Control) -> Fleet:

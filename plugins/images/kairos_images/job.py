@@ -26,9 +26,8 @@ class ImagesJob(Job):
         try:
             async with asyncio.TaskGroup() as tasks:
                 self._running = host, tasks
-                keys = prefix(host.me.cluster)
                 if not (host.state_directory / NAME).exists():
-                    await host.wait_until(lambda: host.signed_values(keys) or _has_report(host))
+                    await host.wait_until(lambda: _has_images(host))
                 self.library()
         finally:
             self._running = self._library = None
@@ -51,6 +50,8 @@ class ImagesJob(Job):
         return self._library
 
     def examine(self) -> Sequence[Finding]:
+        if self._running and self._library is None and _has_images(self._running[0]):
+            self.library()  # a command may ask a new bridge before `run` has noticed them
         return list(self._library.findings()) if self._library else ()
 
     def reserved_ports(self) -> Sequence[ReservedPort]:
@@ -58,6 +59,10 @@ class ImagesJob(Job):
 
     def metrics(self) -> Sequence[Metric]:
         return self._library.metrics() if self._library else ()
+
+
+def _has_images(host: JobHost) -> bool:
+    return bool(host.signed_values(prefix(host.me.cluster))) or _has_report(host)
 
 
 def _has_report(host: JobHost) -> bool:

@@ -115,6 +115,8 @@ class Library:
         """Yield the problems of this node's registry, and of the cluster's tags."""
         if self._registry.problem:
             yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), kind=_REGISTRY_FAILED)
+        if self._host.is_bridge:  # a command may ask before `run` has seen the last change
+            self._read_tags()
         yield from pull_findings(self._host, self._images)
         placement = self._placement()
         yield from _limit_findings(placement)

@@ -185,6 +185,17 @@ async def test_the_list_has_the_peer_ids_of_offline_holders_too(cluster):
     assert (row["holders"], row["held_by"]) == (["home2"], [str(each.me.peer) for each in nodes])
 
 
+async def test_a_new_bridge_reports_a_lost_image_before_its_job_has_seen_the_tag(tmp_path):
+    cluster = Cluster(tmp_path)
+    [laptop] = await cluster.add("laptop")
+    image = Image(
+        name="acme/shop:1", state=CURRENT, time=1, source=laptop.me.peer, architectures=(), files=(blob_of(LAYER),)
+    )
+    cluster.sign(current=image)
+    async with laptop.power:
+        assert [each.code for each in laptop.jobs[NAME].examine()] == ["image-lost"]
+
+
 async def test_the_job_and_the_service_conform():
     await check_job(ImagesJob)
     await check_peer_service(ImagesService)

@@ -4,10 +4,12 @@ import pytest
 from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.holding.retention import DAY
 from kairos_volumes.offsite.contents import Copied, deletable, is_forgotten, kept_backups
-from kairos_volumes.offsite.report import LATE, findings_of, last_run
+from kairos_volumes.offsite.report import LATE, findings_of, last_run, offsite_findings
 from kairos_volumes.record import Record
+from kairos_volumes.topics import OFFSITE
 
-from kairos_core import Severity
+from kairos_core import ClusterInfo, Member, PeerId, Severity
+from kairos_testing.jobs import FakeJobHost
 from plugins.volumes.tests.records import identity, signed_record
 
 NOW = 3000 * 7 * DAY - 1
@@ -87,3 +89,17 @@ def test_a_master_that_takes_over_and_fails_knows_when_the_copy_was_complete():
 )
 def test_a_failure_becomes_wrong_when_the_copy_is_late(entry, expected):
     assert [(each.code, each.verdict) for each in findings_of(entry, "node-1", NOW)] == expected
+
+
+@pytest.mark.parametrize(("is_bridge", "codes"), [(True, ["volume-offsite-late"]), (False, [])])
+def test_a_new_bridge_reports_a_late_copy_while_a_new_node_waits(tmp_path, is_bridge, codes):
+    class NewHost(FakeJobHost):
+        is_catching_up = True
+
+    master = Member(PeerId(b"\1" * 32), "master", "kairos", alive=True)
+    host = NewHost(tmp_path)
+    host.is_bridge = is_bridge
+    host.others = [master]
+    host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({master.peer}))
+    host.topics[OFFSITE] = {master.peer: {"time": 1000, "complete": 1000}}
+    assert [each.code for each in offsite_findings(host)] == codes

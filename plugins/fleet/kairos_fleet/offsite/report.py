@@ -334,8 +334,8 @@ def read_state(backups: Backups, expected: Sequence[ExpectedCopy] | None = None)
     host = backups.host
     backups.announcements.update()
     reports, offline = _read_reports(host, expected)
-    # A bridge may start with each command. What a master tells it about offline machines is not about to change.
-    is_informed = host.is_bridge and offline == reports.keys() and bool(host.online_masters())
+    # A bridge may start with each command, so it would never report a late copy.
+    is_informed = host.is_bridge and bool(host.online_masters())
     state = State(
         now=time.time() + host.clock_offset,
         reports=reports,

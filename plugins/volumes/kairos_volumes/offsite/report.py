@@ -126,7 +126,9 @@ def offsite_findings(host: JobHost) -> list[Finding]:
         peer = min(failing, default=peer)
         entry = {**entry, "error": entries[peer]["error"]}
     name = safe_name(next((each.name for each in host.cluster_members() if each.peer == peer), ""), peer)
-    return list(findings_of(entry, name, now, is_catching_up=host.is_catching_up))
+    # A bridge may start with each command, so it would never report a late copy.
+    is_informed = host.is_bridge and bool(host.online_masters())
+    return list(findings_of(entry, name, now, is_catching_up=host.is_catching_up and not is_informed))
 
 
 def findings_of(
