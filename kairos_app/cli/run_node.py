@@ -58,6 +58,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_app.api.server import Listen, serving
     from kairos_app.api.sessions import sudo_or_own_uid
     from kairos_app.control.agent_control import AgentControl
+    from kairos_app.doctor.hidden_jobs import jobs_hidden_from_laptops
     from kairos_app.install.this_agent import RESTART_SIGNAL, run_command_again
     from kairos_sdk.service.sd_notify import Notifier
 
@@ -69,6 +70,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     node = _make_node(config, plugins, state, kind)
     routes = route_table(plugins, config.settings, failures=node.parts.failures)
     _accept_failures(node)
+    _warn(*jobs_hidden_from_laptops(node.parts.jobs, plugins))
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
     listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from kairos_app.control.finding_publisher import publish_findings
 from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
@@ -70,11 +71,15 @@ class AgentControl(Control):
             node.services.add(SERVICE, OrderService(self.submit_orders))
 
     async def run(self) -> None:
-        """Balance the connections to the Kubernetes API, and take over a replaced machine's guests, until cancelled."""
+        """Balance the connections to the Kubernetes API, until cancelled.
+
+        A node also takes over a replaced machine's guests, and publishes its findings.
+        """
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.failover.run())
             if self._node.kind == "node":
                 tasks.create_task(await_inheritance(self._node))
+                tasks.create_task(publish_findings(self._report, self._node.job_host))
 
     def status(self) -> NodeStatus:
         return self._report.status()

@@ -23,6 +23,7 @@ from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused,
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.port_forwarding import PortForward, examine_forward
+from kairos_app.health.shared_findings import TOPIC, findings_of_masters, problems_of_others, without_known
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, judge_from_bridge, left_out
 from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
@@ -41,6 +42,8 @@ from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
 from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
 from kairos_core.net.prefixes import ConnectedNetwork
+from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.providers import Kind
 from kairos_core.runtime.connectivity import read_reaches
 from kairos_core.runtime.master_reports import read_master_reports
 from kairos_sdk.findings import DISK_READ_ONLY, OTHER_MACHINES, THIS_MACHINE
@@ -48,7 +51,7 @@ from kairos_sdk.overlay.entries import VPN_TOPIC
 from kairos_sdk.overlay.lan import Lan
 
 if TYPE_CHECKING:
-    from kairos_sdk.blobs.disk_space import DiskCheck
+    from kairos_sdk.blobs.disk_space import DiskCheck, DiskSpace
 
 logger = logging.getLogger(__name__)
 
@@ -66,6 +69,12 @@ _API_BALANCER_FAILED = FindingKind("api-balancer-failed", is_per_machine=True)
 _JOB_FAILED = FindingKind("job-failed", is_per_machine=True)
 _DISCOVERY_FAILED = FindingKind("discovery-failed", is_per_machine=True)
 _CHECK_FAILED = FindingKind("check-failed", is_per_machine=True)
+
+_IN_MACHINE_HEALTH = (DISK_READ_ONLY, CLOCK_SKEW.code)
+"""The problems that the job `machine-health` tells the other machines."""
+
+_UNKNOWN_TO_BRIDGES = ("vpn-pool-full", "machines-pending-approval")
+"""The status' warnings about the cluster that do not follow from the ledger alone."""
 
 
 class NodeReport:
@@ -202,10 +211,19 @@ class NodeReport:
         found = list(map(configuration_advice, self._node.parts.warnings))
         if clock := self._driver.clock.warning:
             found.append(Finding("clock", Severity.WRONG, clock, kind=CLOCK_SKEW))
-        of_jobs = list(_findings_of(self._node.parts.jobs))
+        of_jobs = self._of_jobs(situation, of_machines)
         faults = [each for each in of_jobs if each.check in (THIS_MACHINE, OTHER_MACHINES)]
+        faults += (each for each in of_jobs if each.code in _UNKNOWN_TO_BRIDGES)
         others = [each for each in of_jobs if each not in faults]
         return [*found, *faults, *of_machines, *left_out(situation, others), *self._errors()]
+
+    def _of_jobs(self, situation: Situation, of_machines: Sequence[Finding]) -> list[Finding]:
+        """Return the findings of the jobs. A bridge adds those that it has from the masters."""
+        own = list(_findings_of(self._node.parts.jobs))
+        if self._node.kind == "node":
+            return own
+        shared = findings_of_masters(situation, self._node.job_host.cluster_entries(TOPIC))
+        return [*own, *without_known(shared, (*own, *of_machines))]
 
     def _of_machines(self) -> Sequence[Finding]:
         """Check for cloned or unreached machines, distant masters, network conflicts, and a full disk or ledger."""
@@ -229,9 +247,10 @@ class NodeReport:
         if node.kind == "node" and node.job_host.vpn_subnet is None and node.job_host.me.is_in_vpn:
             among += (UNKNOWN_SUBNET,)
         rotation = node.enrollment.examine() if node.enrollment else ()
-        disks = self._of_disks(situation.name_of(view.me)) if node.kind == "node" else ()
-        damage = self._of_damage()
-        return (*rotation, *among, *around, *disks, *damage, *([quota] if quota else ()), *node.leases.examine())
+        disks = self._of_disks(situation, self.measure_disks()) if node.kind == "node" else ()
+        reports = problems_of_others(situation, node.job_host.cluster_entries(TOPIC))
+        limits = (*([quota] if quota else ()), *node.leases.examine())
+        return (*rotation, *among, *around, *disks, *self._of_damage(), *reports, *limits)
 
     def _of_ip_versions(self, situation: Situation) -> Iterator[Finding]:
         """Name a missing IP version as the reason why machines do not answer."""
@@ -255,15 +274,50 @@ class NodeReport:
     def _forward(self) -> PortForward | None:
         return find_forward(self._node, map(self.state, self.networks))
 
-    def _of_disks(self, name: str) -> Sequence[Finding]:
-        """Measure on request only. The agent works in these directories anyway, so a hung disk stops it in any case."""
-        from kairos_sdk.blobs import disk_space  # noqa: PLC0415 - an idle agent never needs it
+    def measure_disks(self) -> Sequence[DiskSpace]:
+        """Measure the disks of the agent and of Kubernetes. It blocks for as long as one of them does not answer."""
+        from kairos_sdk.blobs.disk_space import measure_disks, node_directories  # noqa: PLC0415 - only for Linux
 
-        engine = self._node.parts.engine
+        return measure_disks(node_directories(self._node.state_directory, self._node.parts.engine))
+
+    def _of_disks(self, situation: Situation, disks: Sequence[DiskSpace]) -> Sequence[Finding]:
+        from kairos_sdk.blobs.disk_space import DiskCheck  # noqa: PLC0415 - only for Linux
+
         if self._disk_check is None:
-            self._disk_check = disk_space.DiskCheck(engine)
-        directories = disk_space.node_directories(self._node.state_directory, engine)
-        return self._disk_check.examine(name, disk_space.measure_disks(directories))
+            self._disk_check = DiskCheck(self._node.parts.engine)
+        return self._disk_check.examine(situation.name_of(situation.view.me), disks)
+
+    def basic_problems(self, disks: Sequence[DiskSpace]) -> list[Finding]:
+        """Return the problems of this machine that cost little to find: full disks, and failures of the agent."""
+        situation = Situation(self._reconciler.look(), None)
+        return list(map(self._named, (*self._of_disks(situation, disks), *self._errors())))
+
+    def further_problems(self) -> list[Finding]:
+        """Return the rest of this machine's own problems, except those that the job `machine-health` publishes."""
+        node = self._node
+        of_plugins = (*_findings_of(node.parts.discoveries), *_findings_of(node.parts.jobs))
+        of_agent = (*examine(replace(self.cluster_facts(), warnings=())), *self._of_damage())
+        own = [each for each in (*of_agent, *of_plugins) if _is_of_one_machine(each)]
+        own += examine_host_networks(node.config, node.plugins)
+        own += _findings_of(self.networks if self._is_attached else {})
+        wrong = (each for each in own if each.verdict is Severity.WRONG)
+        return [self._named(each) for each in wrong if each.code not in _IN_MACHINE_HEALTH]
+
+    def for_bridges(self) -> list[Finding]:
+        """Return, on a master, the findings about the cluster that a bridge may be unable to work out."""
+        node = self._node
+        view = self._reconciler.look()
+        if view.me not in Situation(view, self._reconciler.actions.decision).masters:
+            return []
+        of_agent = (*node.leases.examine(), *(node.enrollment.examine() if node.enrollment else ()))
+        found = [each for each in of_agent if each.code in _UNKNOWN_TO_BRIDGES]
+        found += _findings_of({name: job for name, job in node.parts.jobs.items() if self._may_lack_on_bridge(name)})
+        return [self._named(each) for each in found if each.verdict is not Severity.OK and not _is_of_one_machine(each)]
+
+    def _may_lack_on_bridge(self, job: str) -> bool:
+        """Return True if a bridge without root leaves a job out, or if the laptop may not have its plugin."""
+        offer = self._node.plugins.get(Kind.JOB, job)
+        return offer.needs_root or not is_own(offer.distribution)
 
     def _quota_warning(self) -> Finding | None:
         nodes = self._reconciler.look().nodes
@@ -313,7 +367,7 @@ class NodeReport:
         """Return the results of the network health checks. They are fast enough to run for every status request."""
         networks = self.networks if self._is_attached else {}
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
-        of_jobs = _findings_of(self._node.parts.jobs)
+        of_jobs = self._of_jobs(facts.situation, of_machines)
         # Other machines report rejected arguments under this machine's name.
         name = facts.name_of(facts.view.me)
         rejected = [replace(each, subject=name) for each in restarts.examine()] if restarts else []
@@ -364,6 +418,10 @@ class NodeReport:
     def _pending_approval(self) -> Finding | None:
         """Return the finding that explains why this machine still awaits approval. It replaces the health summary."""
         return self._node.enrollment.waiting if self._node.enrollment else None
+
+
+def _is_of_one_machine(finding: Finding) -> bool:
+    return finding.kind is not None and finding.kind.is_per_machine
 
 
 def _error(message: str | None, *, kind: FindingKind, subject: str = "") -> Finding:

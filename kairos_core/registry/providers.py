@@ -106,6 +106,7 @@ class Provider:
     services: tuple[str, ...] = ()
     needs_root: bool = field(default=True, kw_only=True)
     essential: bool = field(default=False, kw_only=True)
+    declares_root: bool = field(default=False, kw_only=True)  # the plugin has given `needs_root`
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
         """Create the provider by calling its factory with its settings and `extra` arguments, such as a directory.
@@ -201,7 +202,8 @@ class Registrar:
             needs_root = traits.get("needs_root", True)
             essential = traits.get("essential", False)
             offer = Provider(kind, name, factory, sections, *self._origin, feature, services)
-            self.offers.append(replace(offer, needs_root=needs_root, essential=essential))
+            declares_root = "needs_root" in traits
+            self.offers.append(replace(offer, needs_root=needs_root, essential=essential, declares_root=declares_root))
 
         return register
 

@@ -190,10 +190,10 @@ def test_a_bridge_without_root_runs_only_the_jobs_that_need_no_root(
     bridge(tmp_path, "--token", TOKEN)
     assert run.config.p2p.plugins.jobs == (
         "apps",
-        "failover",
         "fleet",
         "fleet-restore",
         "images",
+        "machine-health",
         "monitoring",
         "notify",
         "volumes",

@@ -26,6 +26,10 @@ from kairos_core.registry.registry import load_plugins
 
 assert not (failed := [each for each in load_plugins().records if each.state == "failed"]), failed
 
+for job in load_plugins().offers("job").values():
+    if not job.needs_root:
+        job.create()
+
 def walk(command, words):
     flag = "--unknown" if "needs Linux" in (command.help or "") else "--help"
     result = click.testing.CliRunner().invoke(kairos, [*words, flag], catch_exceptions=False)

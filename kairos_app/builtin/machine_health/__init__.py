@@ -7,7 +7,7 @@ from kairos_core import Job, Register, hookimpl
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register("machine-health", _create_job)
+    register("machine-health", _create_job, needs_root=False)
 
 
 def _create_job() -> Job:

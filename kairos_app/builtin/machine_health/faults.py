@@ -114,7 +114,7 @@ def findings_of(machine: str, entry: Mapping[str, Any]) -> Iterator[Finding]:
 
 
 def clock_findings(machine: str, entry: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield a note if another machine's clock is wrong. That machine's own status has the problem `clock-skew`."""
+    """Yield a finding if another machine's clock is wrong. That machine's own status has the problem `clock-skew`."""
     behind = entry.get("clock")
     if isinstance(behind, int) and 0 < abs(behind) < _MAX_SKEW:
         side = "behind" if behind > 0 else "ahead of"
@@ -122,7 +122,7 @@ def clock_findings(machine: str, entry: Mapping[str, Any]) -> Iterator[Finding]:
         message = f"the clock of {machine} is {span} {side} the network's, so Kubernetes may reject certificates"
         command = Command(f"ssh {machine} sudo date -s @$(date +%s)")
         remedy = Remedy("without a time server, set it from a computer whose clock is right: ", command)
-        yield Finding(THIS_MACHINE, Severity.NOTE, message, remedy, kind=_OTHER_CLOCK, subject=machine)
+        yield Finding(THIS_MACHINE, Severity.WRONG, message, remedy, kind=_OTHER_CLOCK, subject=machine)
 
 
 def _count_in(incidents: object) -> int:

@@ -34,17 +34,23 @@ def examine(host: JobHost) -> Iterator[Finding]:
 
 
 def _of_other_machines(host: JobHost) -> Iterator[Finding]:
-    """Yield a finding for each machine that answers, but reports a fault of its own, such as a full disk."""
+    """Yield a finding for each machine with 0.7.0 or earlier that reports a fault of its own, such as a full disk.
+
+    A later one publishes that in the topic `findings`, even without a destination.
+    """
     entries = host.cluster_entries(NAME)
-    reporters = (peer for peer, entry in entries.items() if entry.get("problems") and peer != host.me.peer)
+    faults = host.cluster_entries("machine-health")
+    shown = {host.me.peer, *(peer for peer, entry in host.cluster_entries("findings").items() if "problems" in entry)}
+    reporters = (peer for peer, entry in entries.items() if entry.get("problems") and peer not in shown)
     for peer in sorted(filter(host.is_alive, reporters))[:MAX_REPORTERS]:
         own = (each for each in problems_in(entries[peer]) if each.is_of_one_machine and not each.may_be_effect)
-        # The plugin `machine_health` shows a read-only disk, even without a destination.
-        wrong = (each for each in own if not each.kind.notifies_as_note and each.code != DISK_READ_ONLY)
+        # The plugin `machine_health` shows these. Before 0.7.0, no machine told it of a wrong clock.
+        known = (DISK_READ_ONLY, "clock-skew") if "clock" in faults.get(peer, {}) else (DISK_READ_ONLY,)
+        wrong = (each for each in own if not each.kind.notifies_as_note and each.code not in known)
         if problem := next(wrong, None):
             name = name_of(host, peer)
             message = f"{name} reports: {problem.message}"
-            remedy = Remedy(f"on {name}: ", Command("kairos doctor"))
+            remedy = Command(f"kairos doctor {name}")
             yield Finding("other nodes", Severity.WRONG, message, remedy, code=REPORTED, subject=name)
 
 
