@@ -14,6 +14,7 @@ from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.lasting_faults import Fault, cut_off, with_full_disk, without_power
 from kairos_testing.lifecycle.membership import ensure_workers, set_up_laptop, switch_off
 from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.new_bridge import require_same_problems
 from kairos_testing.lifecycle.notifications import add_destination, live_senders
 from kairos_testing.lifecycle.reporting import DISK_TIME, LOSS_TIME
 from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
@@ -105,7 +106,7 @@ async def stopped_agent(world: World, command: Process | None, bystanders: list[
 
 async def lasting_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """A machine is off for so long that the owner must get a message."""
-    await _hold(world, without_power, await _watched_machine(world), LOSS_TIME + 1)
+    await _hold_and_compare(world, without_power, await _watched_machine(world), LOSS_TIME + 1)
 
 
 async def lasting_partition(world: World, command: Process | None, bystanders: list[Host]) -> None:
@@ -115,7 +116,7 @@ async def lasting_partition(world: World, command: Process | None, bystanders: l
 
 async def lasting_full_disk(world: World, command: Process | None, bystanders: list[Host]) -> None:
     """A disk is full for so long that the owner must get a message."""
-    await _hold(world, with_full_disk, await _watched_machine(world), DISK_TIME + 1)
+    await _hold_and_compare(world, with_full_disk, await _watched_machine(world), DISK_TIME + 1)
 
 
 async def _watched_machine(world: World) -> Host:
@@ -134,6 +135,12 @@ async def new_laptop(world: World, command: Process | None, bystanders: list[Hos
 async def _hold(world: World, fault: Fault, host: Host, seconds: float | None = None) -> None:
     async with fault(world, host) as expected:
         await _last(world, expected.fault, seconds)
+
+
+async def _hold_and_compare(world: World, fault: Fault, host: Host, seconds: float) -> None:
+    async with fault(world, host) as expected:
+        await _last(world, expected.fault, seconds)
+        await require_same_problems(world)
 
 
 async def _last(world: World, what: str, seconds: float | None = None) -> None:

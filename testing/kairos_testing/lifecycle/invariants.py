@@ -9,6 +9,7 @@ left machines different, the status' advice must repair them. Other modules chec
   does, from an export if no holder is left. Only then may the data be older.
 - `removals`: a command that gives up a machine keeps each backup, or names it.
 - `image_recovery`: the newest machine serves each image.
+- `new_bridge`: an automatic bridge that has just started reports the same problems as a master.
 - `reporting`: every lasting problem has one message, and one for its end.
 - `other_clusters` and `neighbour`: no cluster loses its masters or its objects to another one.
 - `steps.rebuilds`: a rebuild in a new network brings back the images, the notifications, the number of masters and the

@@ -24,6 +24,7 @@ from kairos_testing.lifecycle.lasting_faults import OVERLAPPING, overlap
 from kairos_testing.lifecycle.membership import form_cluster, replace_or_remove
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.neighbour import Neighbour
+from kairos_testing.lifecycle.new_bridge import require_same_problems
 from kairos_testing.lifecycle.sequence import Move, without
 from kairos_testing.lifecycle.steps import PLAYABLE
 from kairos_testing.lifecycle.steps.objects import create_object
@@ -221,6 +222,7 @@ async def _play_watched(world: World, move: Move, watchers: Sequence[Watcher]) -
         for watcher in watchers:
             await contexts.enter_async_context(watcher(move))
         await play_move(world, move)
+    await require_same_problems(world)
 
 
 async def _finish(world: World) -> None:

@@ -38,6 +38,7 @@ from kairos_testing.lifecycle.observation import (
     members_of,
     nodes_by_machine,
 )
+from kairos_testing.lifecycle.on_demand_laptop import OnDemandLaptop
 from kairos_testing.lifecycle.terminal import Terminal
 
 POLL = 1.0
@@ -73,6 +74,7 @@ class World:
         self.hosts: dict[str, Host] = {}  # the machines that should be members
         self.every_host = [laptop]
         self.guests: list[Host] = []  # the machines of past drills
+        self.spare_laptop: OnDemandLaptop | None = None  # see `new_bridge`
         self.neighbours: list[Host] = []  # the machines of an idle cluster with the first token
         self.host_prefix = "node"
         self.absent: dict[str, int] = {}  # the steps for which a machine stays off

@@ -12,9 +12,8 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from random import Random
 from typing import TYPE_CHECKING, cast
 
-from kairos_testing.fleets import KEY_FILE
-from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host
-from kairos_testing.lifecycle.model import Violation
+from kairos_testing.lifecycle.hosts import Host
+from kairos_testing.lifecycle.on_demand_laptop import OnDemandLaptop
 from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.terminal import Laptops
 from kairos_testing.lifecycle.world import World
@@ -25,13 +24,11 @@ if TYPE_CHECKING:
 GOSSIP = 1.0
 """Seconds after a command in which the observer learns of its orders."""
 
-_BRIDGES = "/run/kairos-on-demand"
-
 
 @asynccontextmanager
 async def team(world: World) -> AsyncIterator[Callable[[Move], AbstractAsyncContextManager[None]]]:
     """Between its commands a laptop is off, or sleeps with a bridge whose ledger gets outdated."""
-    laptops = _TeamLaptops(world, [_Laptop(await world.lab.add(f"admin-{number}")) for number in (1, 2)])
+    laptops = _TeamLaptops(world, [OnDemandLaptop(await world.lab.add(f"admin-{number}")) for number in (1, 2)])
     world.terminal.laptops = laptops
     world.terminal.environment["KAIROS_AUTOSTART"] = "on"
     world.guests += laptops.all
@@ -42,33 +39,8 @@ async def team(world: World) -> AsyncIterator[Callable[[Move], AbstractAsyncCont
             await laptop.destroy()
 
 
-class _Laptop(Host):
-    """An administrator's laptop. Its bridge starts on demand."""
-
-    copy_of = ""  # the id of the observer's disk from which it has its files
-
-    async def _serve(self) -> None:
-        pass
-
-    async def set_up_like(self, observer: Host) -> None:
-        await self.boot_blank()
-        for name in (KEY_FILE, CLUSTER_FILE):
-            file = self.machine.path(name)
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.touch(0o600)
-            file.write_bytes(observer.machine.path(name).read_bytes())
-        self.copy_of = observer.disk
-        await self.power_on()
-
-    def require_no_crash(self) -> None:
-        for log in self.machine.path(_BRIDGES).glob("*/bridge.log"):
-            _, has_crashed, traceback = log.read_text(errors="replace").partition("Traceback (most recent call last)")
-            if has_crashed:
-                raise Violation(f"the bridge of {self.name} has logged a traceback{traceback}")
-
-
 class _TeamLaptops(Laptops):
-    def __init__(self, world: World, laptops: list[_Laptop]) -> None:
+    def __init__(self, world: World, laptops: list[OnDemandLaptop]) -> None:
         super().__init__(world.laptop)
         self.all = laptops
         self._world = world
@@ -89,7 +61,7 @@ class _TeamLaptops(Laptops):
             await self._wake(self._chosen)
         return self.in_use
 
-    async def _wake(self, laptop: _Laptop) -> None:
+    async def _wake(self, laptop: OnDemandLaptop) -> None:
         observer = self._world.laptop
         if laptop.copy_of != observer.disk:  # a step that loses the laptop loses all of them, and their ledgers
             await laptop.set_up_like(observer)
@@ -102,7 +74,7 @@ class _TeamLaptops(Laptops):
         self._commands -= 1
         if self._commands:
             return
-        laptop = cast("_Laptop", self.in_use)
+        laptop = cast("OnDemandLaptop", self.in_use)
         self.in_use = self._world.laptop
         laptop.require_no_crash()
         if self._random.random() < 0.5:

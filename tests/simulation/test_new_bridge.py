@@ -1,0 +1,45 @@
+"""Without notifications, an automatic bridge that has just started reports the problems of the machines."""
+
+import asyncio
+
+import pytest
+
+from kairos_testing.lifecycle.membership import ensure_workers
+from kairos_testing.lifecycle.new_bridge import ask_new_bridge, require_same_problems
+from kairos_testing.lifecycle.runner import form_cluster
+from kairos_testing.lifecycle.virtual import new_world
+from kairos_testing.virtual import VirtualRunner
+
+pytestmark = pytest.mark.simulation
+
+
+async def problems(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    world.settings["site"] = "attic-"  # no valid label, which only a master's job notices
+    await form_cluster(world)
+    [worker] = await ensure_workers(world, 1)
+    [master] = await world.masters()
+    await worker.fill_disk()
+    master.machine.set_clock_error(-900)
+    await asyncio.sleep(45)
+    seen = await ask_new_bridge(world)
+    found = {(each["code"], each["subject"]): each for each in seen.doctor[1:]}
+    full = found["machine-reports-problem", worker.name]
+    assert "is nearly full" in full["message"]
+    assert full["commands"] == [f"kairos doctor {worker.name}"]
+    assert full in seen.status["findings"]
+    assert found["other-clock-skew", master.name] in seen.status["findings"]
+    assert "cannot be a zone" in found["site-invalid", worker.name]["message"]
+    await require_same_problems(world)
+
+    await worker.power_off()
+    master.machine.set_clock_error(0.0)
+    await asyncio.sleep(45)
+    seen = await ask_new_bridge(world)
+    assert seen.status["verdict"]["code"] == "machines-offline"
+    assert [each["code"] for each in seen.status["findings"]] == ["backup-no-copy"]
+
+
+def test_a_new_bridge_reports_a_full_disk_a_wrong_clock_a_note_of_the_master_and_an_offline_machine():
+    with VirtualRunner() as runner:
+        runner.run(problems)
