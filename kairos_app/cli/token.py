@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import secrets
 import sys
-import textwrap
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from ipaddress import IPv4Network
@@ -101,15 +100,15 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=VERSION_WITH_SECRETS, approve=True))
     click.echo("\n".join(_config_lines(token, nodes or 1)))
-    _advise_on_file(has_k3s_block=pod_network_for(nodes or 1) is not None)
+    if sys.stderr.isatty():  # a script may take the recovery phrase from the last line
+        _advise_on_file(has_k3s_block=pod_network_for(nodes or 1) is not None)
 
 
 def _advise_on_file(*, has_k3s_block: bool) -> None:
-    """Print the next steps as YAML comments, because they may end up in the file."""
     setting = "install: {channel: stable}"
     addition = f"to its block k3s: {setting}" if has_k3s_block else f"the line: k3s: {{{setting}}}"
-    advice = f"This file installs no k3s. To download it on machines that have none, add {addition}\n{_NEXT_STEPS}"
-    click.echo(textwrap.indent(advice, "# "), err=True)
+    click.echo(f"This file installs no k3s. To download it on machines that have none, add {addition}", err=True)
+    click.echo(_NEXT_STEPS, err=True)
 
 
 def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:

@@ -76,8 +76,7 @@ def test_an_unsaved_operator_key_can_be_restored_from_its_recovery_phrase(operat
         patch.setenv("KAIROS_OPERATOR_KEY", str(tmp_path / "home" / "key"))
         made = run("create-config")
     assert "the only copy" in made.stderr
-    [phrase] = [line for line in made.stderr.splitlines() if line.startswith("  ")]
-    recovered = run("operator", "recover", typed=phrase)
+    recovered = run("operator", "recover", typed=made.stderr.splitlines()[-1])
     assert recovered.stdout.split() == [str(named(made.stdout)), str(operator_key_file)]
 
 

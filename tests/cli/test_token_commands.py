@@ -36,24 +36,27 @@ def test_generate_token_prints_a_token_and_nothing_else() -> None:
     assert token.kairos.quorum is None
 
 
-def test_on_a_terminal_generate_token_leads_on_while_a_script_gets_only_the_token() -> None:
+def run_on_a_terminal(*words: str) -> tuple[str, str]:
+    """Return the standard output, and what a terminal on standard error shows."""
     screen, terminal = os.openpty()
     with open(screen, "rb", buffering=0) as reader, open(terminal, "wb") as writer:
-        printed = subprocess.check_output([sys.executable, "-m", "kairos_core.cli", "generate-token"], stderr=writer)
-        advice = reader.read(4096).decode()
-    assert printed.count(b"\n") == 1
-    token = printed.decode().strip()
-    file = textwrap.dedent(advice.replace("\r", "").split("\n\n")[1]).replace("TOKEN", token)
+        printed = subprocess.check_output([sys.executable, "-m", "kairos_core.cli", *words], stderr=writer, text=True)
+        return printed, reader.read(4096).decode().replace("\r", "")
+
+
+def test_on_a_terminal_generate_token_leads_on_while_a_script_gets_only_the_token() -> None:
+    printed, advice = run_on_a_terminal("generate-token")
+    [token] = printed.splitlines()
+    file = textwrap.dedent(advice.split("\n\n")[1]).replace("TOKEN", token)
     assert yaml.safe_load(file) == {"p2p": {"network_token": token}, "k3s": {"install": {"channel": "stable"}}}
     assert "sudo kairos install" in advice
 
 
-def test_the_advice_of_create_config_is_a_comment_whose_line_adds_a_source_of_k3s() -> None:
-    result = run("create-config", "--no-operator-key")
-    assert yaml.safe_load(result.stderr) is None
-    assert "sudo kairos install" in result.stderr
-    line = result.stderr.splitlines()[0].partition("the line: ")[2]
-    assert yaml.safe_load(result.stdout + line)["k3s"] == {"install": {"channel": "stable"}}
+def test_on_a_terminal_create_config_shows_the_line_that_adds_a_source_of_k3s() -> None:
+    printed, advice = run_on_a_terminal("create-config", "--no-operator-key")
+    assert "sudo kairos install" in advice
+    line = advice.splitlines()[0].partition("the line: ")[2]
+    assert yaml.safe_load(printed + line)["k3s"] == {"install": {"channel": "stable"}}
 
 
 def test_each_generated_token_is_different() -> None:
