@@ -11,7 +11,7 @@ configuration in a child process, never loads pydantic (docs/decisions/code.md).
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Any, ClassVar, Self, cast, dataclass_transform
 
@@ -56,6 +56,14 @@ class Settings:
     def __init_subclass__(cls) -> None:
         dataclasses.dataclass(frozen=True, kw_only=True)(cls)
 
+    def find_mistakes(self) -> Iterable[tuple[tuple[str | int, ...], str]]:
+        """Return the valid values that cannot take effect. Each becomes a warning wherever a configuration is read.
+
+        An item has the keys that lead to the value, and the words that follow the setting's name in the warning, such
+        as "has no effect without port. Set port too". Only the class of a whole section is asked.
+        """
+        return ()
+
     @classmethod
     def checked(cls, values: Mapping[str, Any]) -> Self:
         """Validate values by the rules for configuration files; return the settings. Raises pydantic's error."""
@@ -90,13 +98,16 @@ def joined(models: tuple[type[Settings], ...]) -> type[Settings]:
             if hasattr(model, "__post_init__"):
                 model.__post_init__(settings)
 
+    def find_mistakes(settings: Any) -> list[tuple[tuple[str | int, ...], str]]:
+        return [mistake for model in models for mistake in model.find_mistakes(settings)]
+
     def reduce(settings: Any) -> tuple[Any, ...]:  # for pickle, which finds classes by their names
         return _rejoin, (models, {each.name: getattr(settings, each.name) for each in settings_fields(type(settings))})
 
     if len(models) == 1:
         return models[0]
     name = "And".join(model.__name__ for model in models)
-    return type(name, models, {"__post_init__": check, "__reduce__": reduce})
+    return type(name, models, {"__post_init__": check, "find_mistakes": find_mistakes, "__reduce__": reduce})
 
 
 def _rejoin(models: tuple[type[Settings], ...], values: Mapping[str, Any]) -> Settings:

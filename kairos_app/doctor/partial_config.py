@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import secrets
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -13,7 +13,9 @@ from typing import Any
 from kairos_app.doctor.effective_config import Setting, effective_settings
 from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_settings
 from kairos_core.config.introspection import select
-from kairos_core.config.parse import has_named_entries, rewritten
+from kairos_core.config.key_paths import has_named_entries
+from kairos_core.config.misplaced_keys import ignored_keys
+from kairos_core.config.parse import rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.errors import KairosError
@@ -23,10 +25,17 @@ from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.composer import compose
-from kairos_core.yaml.tree import YamlNode, leaves
+from kairos_core.yaml.tree import Mark, YamlNode, leaves, merge, show_key
 from kairos_core.yaml.verbatim import dump_line
 
-__all__ = ["SettingText", "check_partial_plugins", "read_partial_config", "read_values", "shown_settings"]
+__all__ = [
+    "SettingText",
+    "check_partial_plugins",
+    "combined_list",
+    "read_partial_config",
+    "read_values",
+    "shown_settings",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +62,8 @@ def read_partial_config(
     blocks = {each.path.partition(".")[0] for each in settings} | {name.partition(".")[0] for name in sections}
     found = {}
     foreign = set()
-    for path, node in leaves(rewritten(documents, sections).root):
+    root = rewritten(documents, sections).root
+    for path, node in leaves(root):
         if node.mark.order == 0:
             continue
         if node.value in (None, {}):
@@ -63,8 +73,18 @@ def read_partial_config(
             found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
         else:
             foreign.add(path[0])
-    ignored = [f"Kairos does not read these blocks, so they are ignored: {', '.join(sorted(foreign))}"] * bool(foreign)
-    return found, [*warnings, *ignored]
+    # In a machine's own files, other tools read these blocks. Here, nothing does.
+    if names := ", ".join(map(show_key, sorted(foreign - ignored_keys(root, sections).keys()))):
+        return found, [*warnings, f"Kairos does not read these blocks, so they are ignored: {names}"]
+    return found, list(warnings)
+
+
+def combined_list(earlier: Sequence[Any], later: Sequence[Any]) -> list[Any]:
+    """Return the list that an agent reads if two of its files set it to these JSON values."""
+    mark = Mark(0, "", 1)
+    first, second = (YamlNode([YamlNode(each, mark, str(each)) for each in items], mark) for items in (earlier, later))
+    combined: list[Any] = merge(first, second).plain()
+    return combined
 
 
 def read_values(texts: Mapping[str, SettingText], model: Any = Any) -> dict[str, Any]:

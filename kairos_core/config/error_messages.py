@@ -63,7 +63,13 @@ _EXPECTED: Mapping[str, str] = {
 
 _UNCOLONED = re.compile(r"[A-Za-z][\w-]{0,40}(:\S|\s*=|\s+\S)")
 
+_BY_HOST = (".mirrors", ".configs")
+"""The ends of the paths below which each key is the name of a registry."""
+
 _ADVICE: Mapping[str, str] = {"p2p.network_token": " Generate one with: kairos generate-token"}
+
+_FORMS: Mapping[str, str] = {"p2p.proxy": "p2p: {proxy: {url: …}}"}
+"""Blocks that people take for a single value, and the form that works."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -94,8 +100,13 @@ def raise_any(problems: Iterable[Problem]) -> None:
 
 def dotted(path: Sequence[str | int]) -> str:
     """Format a path as people write it: `p2p.peers[1]`."""
-    parts = (f"[{part}]" if isinstance(part, int) else f".{show_key(part)}" for part in path)
-    return "".join(parts).removeprefix(".")
+    text = ""
+    for part in path:
+        if isinstance(part, int):
+            text += f"[{part}]"
+        else:
+            text += "." + show_key(part, is_host=text.endswith(_BY_HOST))
+    return text.removeprefix(".")
 
 
 def unknown_key(node: YamlNode, path: Sequence[str], known: Iterable[str]) -> Problem:
@@ -124,9 +135,8 @@ def from_validation(
     problems = []
     for detail in error.errors(include_url=False, include_input=False):
         path = _existing(root, prefix, detail["loc"])
-        node, mark = _found(root, path)
         secret = _is_secret(model, path, prefix)
-        problems.append(Problem(mark, dotted(path), _sentence(detail, node, path, secret)))
+        problems.append(Problem(mark_of(root, path), dotted(path), _sentence(detail, root.at(path), path, secret)))
     return problems
 
 
@@ -148,13 +158,13 @@ def _existing(root: YamlNode, prefix: tuple[str, ...], loc: Sequence[str | int])
     return path
 
 
-def _found(root: YamlNode, path: tuple[str | int, ...]) -> tuple[YamlNode | None, Mark]:
-    """Return the YAML node at a path and its file position. For a missing node, use its nearest parent's position."""
-    for length in range(len(path), -1, -1):
+def mark_of(root: YamlNode, path: tuple[str | int, ...]) -> Mark:
+    """Return the file position of the value at a path. For a missing value, use its nearest parent's position."""
+    for length in range(len(path), 0, -1):
         node = root.at(path[:length])
         if node is not None:
-            return (node if length == len(path) else None), node.mark
-    return None, root.mark
+            return node.mark
+    return root.mark
 
 
 def _sentence(detail: Any, node: YamlNode | None, path: Sequence[str | int], secret: bool) -> str:
@@ -167,6 +177,8 @@ def _sentence(detail: Any, node: YamlNode | None, path: Sequence[str | int], sec
     template = _EXPECTED.get(kind)
     if template is None:
         return f": {_shown(node, secret)}: {_shortened(detail['msg'], node, secret)}"
+    if template == _KEYS_AND_VALUES and dotted(path) in _FORMS:
+        return f": {_shown(node, secret)}, expected {template}. Write it as {_FORMS[dotted(path)]}"
     if template == _KEYS_AND_VALUES and node is not None and _UNCOLONED.match(node.text or ""):
         return f": {_shown(node, secret)}, expected {template}. Is a colon missing, or the space after it?"
     # The value is a string only because it is quoted, like "yes" or "2".
@@ -202,7 +214,8 @@ def _shown(node: YamlNode | None, secret: bool) -> str:
         return "the value is a list" if isinstance(node.value, list) else "the value is a mapping"
     kind = {bool: "true or false", int: "a number", float: "a number"}.get(type(node.value), "text")
     text = node.text or ""
-    if secret or _may_have_login(text):
+    is_pasted_file = "\n" in text.strip()  # such as registries.yaml, with its passwords
+    if secret or is_pasted_file or _may_have_login(text):
         return f"the value is {kind}"
     shown = text if len(text) <= MAX_SHOWN else text[:MAX_SHOWN] + "…"
     return f"{shown!r} is {kind}"

@@ -8,6 +8,7 @@ from dataclasses import replace
 from kairos_core.config.error_messages import Problem, dotted
 from kairos_core.config.introspection import Model, fields
 from kairos_core.yaml.characters import PLAIN_SPACES, plain_flags
+from kairos_core.yaml.composer import READ_AS_ANCHOR, READ_AS_TAG
 from kairos_core.yaml.loader import FIX_ADVICE
 from kairos_core.yaml.tree import Path, YamlNode, leaves, with_node, without_node
 
@@ -120,7 +121,7 @@ def _repaired(tree: Migration, item: YamlNode, name: str) -> YamlNode:
 
 
 def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
-    """Yield a warning for each value in the Kairos blocks that the YAML reader had to repair."""
+    """Yield a warning for each value in the Kairos blocks that the YAML reader has not read as it is written."""
     for block in blocks:
         node = root.at((block,))
         if node is not None:
@@ -129,7 +130,8 @@ def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
 
 def _remarks(node: YamlNode, path: tuple[str | int, ...]) -> Iterator[str]:
     if node.remark:
-        yield f"{node.mark}: {dotted(path)}: {node.remark}. {FIX_ADVICE}"
+        advice = "Put the value in single quotes." if node.remark in (READ_AS_TAG, READ_AS_ANCHOR) else FIX_ADVICE
+        yield f"{node.mark}: {dotted(path)}: {node.remark}. {advice}"
     for key, child in node.children.items():
         yield from _remarks(child, (*path, key))
     for number, item in enumerate(node.value if isinstance(node.value, list) else ()):

@@ -8,15 +8,16 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, reduce
-from typing import Any, TypeAlias
+from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
 from kairos_core.config.edgevpn_env import apply_edgevpn_env
-from kairos_core.config.error_messages import Problem, from_validation, nearest, raise_any, unknown_key
-from kairos_core.config.introspection import Model, entry_models, fields, is_open, models, select
+from kairos_core.config.error_messages import Problem, dotted, from_validation, mark_of, nearest, raise_any, unknown_key
+from kairos_core.config.introspection import Model, is_open, select
+from kairos_core.config.key_paths import Sections, blocks_of, has_named_entries, known_keys, models_at
 from kairos_core.config.legacy import LEGACY_BLOCKS, modernise
 from kairos_core.config.migration import (
     Migration,
@@ -26,26 +27,14 @@ from kairos_core.config.migration import (
     repair_warnings,
     unify_enable_keys,
 )
+from kairos_core.config.misplaced_keys import OTHER_TOOLS, Places, ignored_keys
+from kairos_core.config.proxy_warnings import proxy_warnings
 from kairos_core.config.sections import CloudConfig, Config
 from kairos_core.config.warnings import ENGINE_BLOCKS, config_warnings, unused_engine_warnings, wants_kubernetes
 from kairos_core.errors import ConfigError
+from kairos_core.settings import Settings
 from kairos_core.yaml.loader import Document, read_document
-from kairos_core.yaml.tree import Mark, YamlNode, merge, printable, show_key, without_node
-
-Sections: TypeAlias = Mapping[str, Model]
-
-_OURS = tuple(fields(CloudConfig))
-
-OTHER_TOOLS = frozenset(
-    (
-        *("boot", "bundles", "cloud-init-paths", "debug", "env", "fs", "growpart", "initramfs", "install"),
-        *("k0s", "k0s-worker", "kairos", "kcrypt", "logs", "name", "network", "network_config", "options"),
-        *("recovery", "reset", "rootfs", "runcmd", "ssh_authorized_keys", "stages", "strict", "system"),
-        *("timezone", "upgrade", "users", "vpn", "write_files"),
-    )
-)
-"""Cloud-config blocks that other tools read. They are never reported as misspellings of our blocks."""
-
+from kairos_core.yaml.tree import Mark, YamlNode, merge, printable, without_node
 
 _EXTENDED = ("k3s", "k3s-agent", "kubevip", "p2p.vpn")
 """The blocks of the core to which a plugin adds keys."""
@@ -60,6 +49,7 @@ class UnknownKey:
     is_misspelt: bool = False
     may_be_of_plugin: bool = True
     enables_engine: bool = False
+    advice: str = ""  # where the key would be read
 
 
 def parse_config(
@@ -84,27 +74,38 @@ def parse_config(
     for key in (*_unknown_keys(tree.root, sections), *_missing_engines(tree.root, sections)):
         if reason := excuse(key):
             unchecked.append(key.path)
-            tree.warnings.append(f"{key.path} was not checked, because {reason}")
+            tree.warnings.append(f"{key.path} was not checked, because {reason}" + (key.advice and f". {key.advice}"))
         elif key.problem:
             problems.append(key.problem)
     config, found = _core(tree.root)
     settings, refused = _settings(tree.root, sections)
     raise_any([*problems, *found, *refused])
     assert config is not None
-    warnings = (*tree.warnings, *_misspelt_blocks(tree.root, sections), *config_warnings(config, tree.root))
-    warnings = tuple(map(printable, (*warnings, *unused_engine_warnings(config, tree.root, sections))))
+    warnings = tuple(map(printable, (*tree.warnings, *_warnings(config, settings, tree.root, sections))))
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
     return Config(**ours, settings=settings, warnings=warnings, unchecked=tuple(unchecked))
+
+
+def _warnings(config: CloudConfig, settings: dict[str, object], root: YamlNode, sections: Sections) -> Iterator[str]:
+    """Yield the warnings about a valid configuration. Every command and the agent get them from here."""
+    yield from ignored_keys(root, sections).values()
+    yield from config_warnings(config, root)
+    yield from proxy_warnings(config)
+    yield from unused_engine_warnings(config, root, sections)
+    for section, values in settings.items():
+        for keys, mistake in values.find_mistakes() if isinstance(values, Settings) else ():
+            path = (*section.split("."), *keys)
+            yield f"{mark_of(root, path)}: {dotted(path)} {mistake}."
 
 
 def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
     """Read and merge configuration files, and rewrite deprecated settings. Raises ConfigError for invalid YAML."""
     document = _read(documents)
     tree = Migration(document.root)
-    blocks = _blocks(sections)
+    blocks = blocks_of(sections)
     tree.warnings += document.warnings
     tree.warnings += repair_warnings(tree.root, (*blocks, *LEGACY_BLOCKS))
-    known = {block: tuple(_known_keys((block,), _models_at((block,), sections), sections)) for block in blocks}
+    known = {block: known_keys((block,), sections) for block in blocks}
     nest_unindented_keys(tree, known, OTHER_TOOLS)
     modernise(tree)
     unify_enable_keys(tree)
@@ -182,7 +183,7 @@ def _checker(model: Model) -> TypeAdapter[Any]:
 
 
 def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
-    for block in _blocks(sections):
+    for block in blocks_of(sections):
         node = root.at((block,))
         if node is not None:
             yield from _unknown_below(node, (block,), sections)
@@ -191,7 +192,7 @@ def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
 def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
     """Yield the blocks of missing engines. An enabled k0s is an error: upstream Kairos would run it."""
     for block in (block for blocks in ENGINE_BLOCKS.values() for block in blocks):
-        if block in sections or block in _OURS or block not in root.children:
+        if block in blocks_of(sections) or block not in root.children:
             continue
         node = root.at((block, "enabled"))
         if block in ENGINE_BLOCKS["k0s"] and node is not None and node.value is True:
@@ -204,16 +205,10 @@ def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]
             yield UnknownKey(path=block, problem=None)
 
 
-def _blocks(sections: Sections) -> tuple[str, ...]:
-    """Return the top-level configuration keys that the core or a plugin reads."""
-    return tuple(dict.fromkeys((*_OURS, *(section.partition(".")[0] for section in sections))))
-
-
 def _unknown_below(node: YamlNode, path: tuple[str, ...], sections: Sections) -> Iterator[UnknownKey]:
-    here = _models_at(path, sections)
-    known = set(_known_keys(path, here, sections))
+    known = set(known_keys(path, sections))
     is_map = has_named_entries(path, sections)
-    if not (known or is_map) or any(is_open(model) for model in here):
+    if not (known or is_map) or any(is_open(model) for model in models_at(path, sections)):
         return  # a map of any keys and values, such as `env`
     for key, child in node.children.items():
         if key not in known and not is_map:
@@ -231,50 +226,17 @@ def _describe_unknown(node: YamlNode, path: tuple[str, ...], known: set[str], se
     is_misspelt = similar is not None
     if similar and node.children:  # a plugin's section may have a similar name, but then it has other keys
         meant = (*path[:-1], similar)
-        accepted = list(_known_keys(meant, _models_at(meant, sections), sections))
+        accepted = known_keys(meant, sections)
         is_misspelt = any(nearest(key, accepted) for key in node.children)
     is_section = parent == "p2p" and "." not in path[-1] and (node.value is None or isinstance(node.value, dict))
+    advice = Places(sections).advice(path[:-1], path[-1], node)
+    if advice:
+        problem = dataclasses.replace(problem, what=f" is an unknown key. {advice}")
     lacks_plugin = bool(sections) and parent in _EXTENDED and parent not in sections
-    if lacks_plugin and not is_misspelt:
+    if lacks_plugin and not is_misspelt and not advice:
         hint = f" Further keys need the plugin for {parent}, which is not loaded. See: kairos plugins list"
         problem = dataclasses.replace(problem, what=problem.what + hint)
     may_be_of_plugin = (is_section or lacks_plugin) and not is_misspelt
-    return UnknownKey(path=problem.path, problem=problem, is_misspelt=is_misspelt, may_be_of_plugin=may_be_of_plugin)
-
-
-def _known_keys(path: tuple[str, ...], here: Sequence[Model], sections: Sections) -> Iterator[str]:
-    for model in here:
-        yield from fields(model)
-    prefix = ".".join(path) + "."
-    for section in sections:
-        if section.startswith(prefix):
-            yield section.removeprefix(prefix).partition(".")[0]
-
-
-def _models_at(path: tuple[str, ...], sections: Sections) -> tuple[Model, ...]:
-    """Return the settings models, from the core and from plugins, that read the keys below a configuration path."""
-    return tuple(model for annotation in _annotations_at(path, sections) for model in models(annotation))
-
-
-def has_named_entries(path: tuple[str, ...], sections: Sections) -> bool:
-    """Return True if the user chooses the keys below a path, and each has a block of settings."""
-    return any(map(entry_models, _annotations_at(path, sections)))
-
-
-def _annotations_at(path: tuple[str, ...], sections: Sections) -> list[Any]:
-    found: list[Any] = [CloudConfig]
-    for length, key in enumerate(path, 1):
-        known = [fields(model) for annotation in found for model in models(annotation)]
-        entries = [model for annotation in found for model in entry_models(annotation)]
-        found = [*(each[key].annotation for each in known if key in each), *entries]
-        section = sections.get(".".join(path[:length]))
-        found += [section] if section is not None else []
-    return found
-
-
-def _misspelt_blocks(root: YamlNode, sections: Sections) -> Iterator[str]:
-    blocks = _blocks(sections)
-    for key, node in root.children.items():
-        meant = None if key in blocks or key in OTHER_TOOLS else nearest(key, blocks)
-        if meant is not None:
-            yield f"{node.mark}: the block {show_key(key)} is not read by Kairos; did you mean {meant}?"
+    return UnknownKey(
+        path=problem.path, problem=problem, is_misspelt=is_misspelt, may_be_of_plugin=may_be_of_plugin, advice=advice
+    )

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from kairos_core.config import Config
-from kairos_core.config.parse import Sections, UnknownKey, parse_config, rewritten
+from kairos_core.config.key_paths import Sections
+from kairos_core.config.parse import UnknownKey, parse_config, rewritten
 from kairos_core.errors import ConfigError, PluginError
 from kairos_core.registry.failures import FailedPlugin
 from kairos_core.registry.registry import PluginRegistry, load_plugins

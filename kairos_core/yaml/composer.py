@@ -34,6 +34,8 @@ MAX_NODES = 100_000
 
 TYPOGRAPHIC_QUOTES = "typographic quotes are read as straight quotes"
 CHANGED_KEY = "the key has a typographic dash or an escaped underscore, which is read as - or _"
+READ_AS_TAG = "a word that starts with ! is read as a YAML tag, and is left out of the value"
+READ_AS_ANCHOR = "a word that starts with & is read as a YAML anchor, and is left out of the value"
 
 _SUSPECT = re.compile(
     rf"^[{SPACES}{ZERO_WIDTH}]|[{SPACES}{ZERO_WIDTH}]\Z|^[{DASHES}][ {SPACES}]|^[\w.-]{{1,100}}+[{SPACES}]*+[:：](?! )"
@@ -57,6 +59,7 @@ _NULL = frozenset(("", "~", "null", "Null", "NULL"))
 _INT = re.compile(r"[-+]?(0x[0-9a-fA-F]{1,15}|0o?[0-7]{1,18}|0b[01]{1,60}|0|[1-9][0-9_]{0,17})")
 _FLOAT = re.compile(r"[-+]?([0-9]{1,40}\.[0-9]{0,40}|\.[0-9]{1,40}|[0-9]{1,40}(?=[eE]))([eE][-+]?[0-9]{1,3})?")
 _RESOLVED_TAGS = frozenset(f"tag:yaml.org,2002:{kind}" for kind in ("bool", "float", "int", "null"))
+_STANDARD_TAGS = _RESOLVED_TAGS | {"!", *(f"tag:yaml.org,2002:{kind}" for kind in ("binary", "str", "timestamp"))}
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +117,7 @@ class _Frame:
         if not _is_same(first, node):
             raise ConfigError(
                 f"{node.mark}: the key {show_key(key)} is written twice, first on line {first.mark.line}. "
-                "The values differ, so remove one."
+                + _advice_for_two(first, node)
             )
 
     def close(self) -> YamlNode:
@@ -126,6 +129,14 @@ class _Frame:
         weight = 1 + sum(child.weight for child in children)
         depth = 1 + max((child.depth for child in children), default=0)
         return YamlNode(value, self.mark, None, weight, depth)
+
+
+def _advice_for_two(first: YamlNode, second: YamlNode) -> str:
+    if first.children and second.children:
+        return "Move its keys into the first block."
+    if isinstance(first.value, list) and isinstance(second.value, list):
+        return "Move its items into the first list."
+    return "The values differ, so remove one."
 
 
 def _bases(merged: YamlNode | None) -> Iterator[YamlNode]:
@@ -214,6 +225,7 @@ class _Composer:
             self._key(text, mark, remark)
             return
         unquoted = not remark and (event.implicit[0] or event.tag in _RESOLVED_TAGS)
+        remark = remark or _lost_start(event)
         self._place(YamlNode(resolve(text) if unquoted else text, mark, text, remark=remark), event.anchor)
 
     @property
@@ -269,6 +281,14 @@ class _Composer:
             )
         if len(self._stack) + depth > MAX_DEPTH:
             raise ConfigError(f"{mark}: {_TOO_DEEP}")
+
+
+def _lost_start(event: yaml.ScalarEvent) -> str:
+    """Return a remark if a value such as the password `!Kx82mq` or `&Kx82mq` was taken for YAML's syntax."""
+    is_empty = not event.value and not event.style
+    if event.tag is not None and (is_empty or event.tag not in _STANDARD_TAGS):
+        return READ_AS_TAG
+    return READ_AS_ANCHOR if event.anchor is not None and is_empty else ""
 
 
 def _line(event: yaml.Event) -> int:

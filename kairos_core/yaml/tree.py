@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
 Scalar: TypeAlias = "str | int | float | bool | None"
 Path: TypeAlias = tuple[str, ...]
+
+_KEY = re.compile(r"[A-Za-z0-9_.<-]{1,40}")
+_DOMAIN = re.compile(r"([a-z0-9-]{1,63}\.){1,8}([a-z]{2,20}|[0-9]{1,3})(:[0-9]{1,5})?")
+_HOST = re.compile(r"([A-Za-z0-9_.*-]{1,100}|\[[0-9A-Fa-f:]{2,39}\])(:[0-9]{1,5})?(/[A-Za-z0-9_./*-]{0,100})?")
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -139,9 +143,19 @@ def _identity(unit: list[YamlNode]) -> tuple[tuple[type, str | None], ...]:
     return tuple((type(node.value), node.text) for node in unit)
 
 
-def show_key(key: str) -> str:
-    """Format a key for an error message. Text that does not look like a key is hidden, because it may be a secret."""
-    return key if re.fullmatch(r"[A-Za-z0-9_.<-]{1,40}", key) else f"(of {len(key)} characters)"
+def show_key(key: str, *, is_host: bool = False) -> str:
+    """Format a key for an error message. Text that does not look like a key is hidden, because it may be a secret.
+
+    `password:1234` lacks a space. So a name with a port needs a domain, unless `is_host` says that it names a server.
+    """
+    if _KEY.fullmatch(key) or _DOMAIN.fullmatch(key) or (is_host and _HOST.fullmatch(key)):
+        return key
+    return f"(of {len(key)} characters)"
+
+
+def nested_form(path: Sequence[str]) -> str:
+    """Format a setting as one line of YAML: `p2p: {apps: {private: …}}`. Its value may be a secret, and is left out."""
+    return ": {".join(map(show_key, path)) + ": …" + "}" * (len(path) - 1)
 
 
 def printable(text: str) -> str:

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import json
 from abc import abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSettings, SettingScope
 from kairos_core.settings import SecretStr
+from kairos_core.yaml.tree import nested_form
 
-__all__ = ["NestedSettings", "leaves_of", "shown_value", "value_at"]
+__all__ = ["NestedSettings", "dotted_keys", "leaves_of", "shown_value", "value_at"]
 
 
 class NestedSettings(ClusterSettings):
@@ -93,6 +94,13 @@ def leaves_of(tree: Mapping[str, Any]) -> dict[tuple[str, ...], Any]:
         elif value is not None:
             found[str(key),] = json.loads(json.dumps(value, default=_plain))
     return found
+
+
+def dotted_keys(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield each top-level key such as `networking.podSubnet`, which no engine reads, with the text of a warning."""
+    for key in values:
+        if "." in key:
+            yield key, f"has no effect. Write each part of the name as a key of its own: {nested_form(key.split('.'))}"
 
 
 def value_at(tree: Any, *path: str) -> Any:

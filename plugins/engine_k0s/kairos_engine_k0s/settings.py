@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any, ClassVar
 
 from kairos_core import AddressRange, Role, ServiceSettings, Settings, setting
-from kairos_sdk.service.nested_settings import value_at
+from kairos_sdk.service.nested_settings import dotted_keys, value_at
 
 _RANGES = (("pods", "podCIDR", "10.244.0.0/16"), ("services", "serviceCIDR", "10.96.0.0/12"))
 """Purpose, key in `spec.network`, and default. Source: docs.k0sproject.io, configuration."""
@@ -30,6 +30,10 @@ class ControllerSettings(ServiceSettings):
         description="parts of k0s.yaml (a ClusterConfig), merged into ours key by key; the same on all masters",
     )
     install: Install = setting(default_factory=Install)
+
+    def find_mistakes(self) -> Iterator[tuple[tuple[str, ...], str]]:
+        for key, mistake in dotted_keys(self.config):
+            yield ("config", key), mistake
 
     @property
     def address_ranges(self) -> tuple[AddressRange, ...]:

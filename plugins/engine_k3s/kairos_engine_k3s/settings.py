@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Role, ServiceSettings, Settings, setting
+from kairos_engine_k3s.registry_mistakes import Mistake, registry_mistakes
 from kairos_engine_k3s.registry_settings import Registries
 from kairos_engine_k3s.release import checked_channel, checked_mirror_url, checked_version
 
@@ -60,6 +62,10 @@ class ServerSettings(ServiceSettings):
     embedded_registry: bool = setting(default=False, description="share container images between the nodes")
     install: Install = setting(default_factory=Install)
     registries: Registries = setting(default_factory=Registries)
+
+    def find_mistakes(self) -> Iterator[Mistake]:
+        for keys, mistake in registry_mistakes(self.registries, self.in_force.args):
+            yield ("registries", *keys), mistake
 
 
 class AgentSettings(ServiceSettings):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from ipaddress import IPv4Network
 from typing import Any, Literal
 
 from kairos_core import AddressRange, Settings, setting
-from kairos_sdk.service.nested_settings import value_at
+from kairos_sdk.service.nested_settings import dotted_keys, value_at
 
 _RANGES = {"pods": ("podSubnet", "10.244.0.0/16"), "services": ("serviceSubnet", "10.96.0.0/12")}
 
@@ -43,6 +43,11 @@ class KubeadmSettings(Settings):
             except ValueError:
                 name = each.setting.split()[0]
                 raise ValueError(f"cluster.{name} must be one IPv4 network (example: 10.244.0.0/16)") from None
+
+    def find_mistakes(self) -> Iterator[tuple[tuple[str, ...], str]]:
+        for name, values in (("cluster", self.cluster), ("kubelet", self.kubelet), ("proxy", self.proxy)):
+            for key, mistake in dotted_keys(values):
+                yield (name, key), mistake
 
     @property
     def pod_range(self) -> str:
