@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 from kairos_fleet.apply.action import ApplySettings
-from kairos_fleet.apply.layers import Layer, Selector, describe_difference, format_file, is_protected, merge, stack
+from kairos_fleet.apply.difference import describe_difference
+from kairos_fleet.apply.layers import Layer, Selector, format_file, is_protected, merge, stack
 from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.cli.apply import _listing, _read
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset

@@ -97,7 +97,14 @@ async def test_a_log_request_with_a_missing_or_mismatched_signature_is_refused(n
 
 @pytest.mark.parametrize(
     ("refused", "subject"),
-    [("logs", "agent"), ("logs", "engine"), ("logs", "bundle"), ("doctor", "doctor"), ("doctor", "bundle")],
+    [
+        ("logs", "agent"),
+        ("logs", "engine"),
+        ("logs", "bundle"),
+        ("doctor", "doctor"),
+        ("doctor", "bundle"),
+        ("settings", "settings"),
+    ],
 )
 async def test_a_machine_can_refuse_each_kind_of_request(network, refused: str, subject: str) -> None:
     laptop, node = await network.add("laptop"), await network.add("node")

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TypeAlias
 
 from kairos_app.doctor.partial_config import SettingText
+from kairos_core import keep_old_names
 from kairos_core.yaml.verbatim import dump_line
 
 Key: TypeAlias = tuple[str, ...]
@@ -112,22 +113,6 @@ def format_file(values: Values) -> str:
     return "\n".join(lines) + "\n" if values else ""
 
 
-def describe_difference(old: Values, new: Values) -> tuple[str, ...]:
-    """Return a line for each setting that changes, without secrets."""
-    lines = []
-    for key in sorted(old.keys() | new.keys()):
-        name = ".".join(key)
-        before = old.get(key)
-        after = new.get(key)
-        if after is None:
-            lines.append(f"- {name}: {old[key].shown} (the machine's own files decide again)")
-        elif before is None:
-            lines.append(f"+ {name}: {after.shown}")
-        elif before.yaml != after.yaml:
-            lines.append(f"~ {name}: {before.shown} -> {after.shown}")
-    return tuple(lines)
-
-
 def encode_content(layer: Layer) -> bytes:
     """Serialize a layer of settings, without the selector that says which machines it applies to."""
     values = [[key, value.yaml, value.shown] for key, value in layer.values.items()]
@@ -139,3 +124,6 @@ def decode_content(selector: Selector, data: bytes) -> Layer:
     content: dict[str, Any] = json.loads(data)
     values = {tuple(key): SettingText(yaml, shown) for key, yaml, shown in content["values"]}
     return Layer(selector, values, tuple(content["unset"]))
+
+
+keep_old_names(__name__)

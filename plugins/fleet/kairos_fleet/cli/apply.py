@@ -15,12 +15,12 @@ from kairos_app.cli.output import print_json, printable, text_beside_json
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import check_partial_plugins, read_partial_config
+from kairos_fleet.apply.difference import describe_difference
 from kairos_fleet.apply.layers import (
     Key,
     Layer,
     Selector,
     Values,
-    describe_difference,
     is_below,
     is_protected,
     merge,
@@ -29,7 +29,9 @@ from kairos_fleet.apply.layers import (
 )
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_effect import check_effect
+from kairos_fleet.cli.apply_plan import PATIENCE, plan_changes
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
+from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
@@ -115,7 +117,8 @@ def _roll_out(
     for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
         click.echo(f"Warning: {printable(warning)}.", err=True)
     new = stack(kept_by_reset(old) if reset else old, layer)
-    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
+    remote = RemoteClient(client.api, signer.key, PATIENCE)
+    changes = plan_changes(remote, {each: (_values(old, each), _values(new, each)) for each in client.machines()})
     reinstalled = {}
     if is_listing := not (layer.values or layer.unset or reset):
         click.echo(_listing(new, client.machines()))
@@ -220,6 +223,9 @@ def _read(file: Path, machines: Sequence[Machine], *, allow_missing_plugins: boo
     values, warnings = read_partial_config(file, engine=engine, allow_missing_plugins=allow_missing_plugins)
     if any(key[:2] == ("p2p", "plugins") and not is_protected(".".join(key)) for key in values):
         warnings += _check_plugins(file, engine, allow_missing_plugins=allow_missing_plugins)
+    else:  # these may depend on the machines' own files, so they are only warnings
+        problems = check_partial_plugins(file, engine=engine)
+        warnings += [*problems.errors, *problems.warnings, *problems.missing]
     if own := [key for key in values if is_protected(".".join(key))]:
         names = ", ".join(".".join(key) for key in own)
         warnings.append(f"only a machine's own files can set these settings, so they are ignored: {names}")

@@ -1,4 +1,4 @@
-"""The CLI's client that reads the logs and findings of other machines. The operator key never leaves this process."""
+"""The CLI's client that reads other machines' logs, findings and settings. The operator key stays in this process."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from typing import Any
 from kairos_app.api.client import ApiClient, waiting_for
 from kairos_core import ControlError, Identity, PeerId, safe_name
 from kairos_fleet.errors import FleetError
-from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query, to_sign
+from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, MAX_SETTINGS, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.findings import read_details
 
@@ -56,6 +56,15 @@ class RemoteClient:
             raise FleetError("the remote machine's answer is incomplete")
         return findings, bytes(bundle)
 
+    def own_settings(self, machine: Machine) -> dict[str, Any]:
+        """Return the settings in a machine's own files, as `kairos config` shows them. A list's item is `NAME[0]`."""
+        with closing(self._items(machine, Query(subject="settings"))) as items:
+            found = list(islice(items, MAX_SETTINGS + 1))
+        is_valid = all(isinstance(each, list) and len(each) == 2 and isinstance(each[0], str) for each in found)
+        if not is_valid or len(found) > MAX_SETTINGS:
+            raise FleetError("the remote machine's answer is not valid")
+        return {name: _bounded(value) for name, value in found}
+
     def result(self, machine: Machine, query: Query) -> dict[str, Any]:
         """Return the answer to a query that has a single result."""
         with closing(self._items(machine, query)) as items:
@@ -89,6 +98,11 @@ class RemoteClient:
         finally:
             with suppress(ControlError):
                 self._api.delete("remote", opened["session"])
+
+
+def _bounded(value: Any) -> Any:
+    """Return a setting's value as a number, a boolean, an empty list or bounded text."""
+    return value if isinstance(value, int | float) or value in (None, []) else str(value)[:MAX_LINE]
 
 
 def _finding(item: Any) -> dict[str, Any]:

@@ -35,7 +35,7 @@ READ_AHEAD = 500
 LONGEST_ANSWER = 3600.0
 """Seconds for which one signature lets a caller follow a log."""
 
-MAX_RUNNING = {"logs": 8, "doctor": 2, "restart": 1}
+MAX_RUNNING = {"logs": 8, "doctor": 2, "restart": 1, "settings": 2}
 """Requests that this machine answers at the same time. Each runs a program."""
 
 

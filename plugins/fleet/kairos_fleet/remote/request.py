@@ -24,6 +24,9 @@ MAX_LINE = 4000
 MAX_FINDINGS = 500
 """Findings that are read from one machine."""
 
+MAX_SETTINGS = 2000
+"""Values that are read of one machine's own files."""
+
 MAX_BUNDLE = 20_000_000
 """Bytes that are read of one machine's support bundle."""
 
@@ -33,10 +36,10 @@ REPAIRS = ("etcd-shrink", "etcd-disarm")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Query:
-    """A request for a machine's log, findings or support bundle.
+    """A request for a machine's log, findings, support bundle or own settings.
 
-    `subject` is "agent" or "engine" for a log, "doctor" for the findings, or "bundle". Those in `REPAIRS` are the
-    steps of `kairos cluster defragment`.
+    `subject` is "agent" or "engine" for a log, "doctor" for the findings, "bundle", or "settings". Those in `REPAIRS`
+    are the steps of `kairos cluster defragment`.
     """
 
     subject: str
@@ -66,12 +69,14 @@ class Query:
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}
+_ABILITIES["settings"] = ("settings",)
 _ABILITIES |= dict.fromkeys(REPAIRS, ("restart",))  # etcd pauses, as in a restart
 _DESCRIPTIONS = {
     "agent": "the agent's log",
     "engine": "the Kubernetes log",
     "doctor": "the findings of kairos doctor",
     "bundle": "a support bundle",
+    "settings": "the settings in this machine's own files",
     "etcd-shrink": "the size of etcd after defragmenting it",
     "etcd-disarm": "the size of etcd after ending its alarm",
 }

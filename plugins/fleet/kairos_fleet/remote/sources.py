@@ -1,4 +1,4 @@
-"""Reads this machine's logs and findings for the operator, without secrets."""
+"""Reads this machine's logs, findings and settings for the operator, without secrets."""
 
 from __future__ import annotations
 
@@ -22,6 +22,9 @@ from kairos_sdk.service.supervisor import complete_program
 DOCTOR_TIMEOUT = 240.0
 """Seconds that `kairos doctor` may take. With a bundle, it runs a dozen other programs."""
 
+CONFIG_TIMEOUT = 60.0
+"""Seconds that `kairos config` may take."""
+
 PIECE = 45_000
 """Bytes of a support bundle in one item."""
 
@@ -34,7 +37,9 @@ _KEY_LINE_LENGTHS = (64, 70)
 
 
 def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
-    """Yield the requested log lines, or the findings and then chunks of a support bundle. Raises KairosError."""
+    """Yield the requested log lines or settings, or the findings and then chunks of a bundle. Raises KairosError."""
+    if query.subject == "settings":
+        return _own_settings(host)
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
 
 
@@ -61,6 +66,18 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
     if service is None:
         raise FleetError("Kubernetes is not installed on the machine")
     return service.log(query.lines, follow=query.follow)
+
+
+async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
+    """Yield each name and value in this machine's own files. `kairos config` hides the secrets."""
+    if not host.config_paths:
+        raise FleetError("the machine does not know its own files")
+    command = (sys.executable, "-P", "-m", "kairos_core.cli", "config", "--json", "--", *host.config_paths)
+    code, output, _ = await complete_program(*command, timeout=CONFIG_TIMEOUT)
+    if code:
+        raise FleetError("the machine's own files are not valid. Run there: kairos validate")
+    for each in json.loads(output):
+        yield [each["setting"], each["value"]]
 
 
 async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any], None]:

@@ -1,0 +1,49 @@
+"""Works out what `kairos apply` changes on each machine. For that, it asks the machines what their own files set."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from kairos_core import ControlError
+from kairos_fleet.apply.difference import OwnValues, depends_on_own_files, describe_difference
+from kairos_fleet.apply.layers import Values
+from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.rollout.planning import Machine
+
+PARALLEL = 8
+"""Machines that are asked at the same time."""
+
+PATIENCE = 30.0
+"""Seconds that a machine has for its answer. Without one, the plan only says less."""
+
+
+def plan_changes(
+    remote: RemoteClient, values: Mapping[Machine, tuple[Values, Values]]
+) -> dict[Machine, tuple[str, ...]]:
+    """Return the lines of the plan for each machine. `values` has its applied settings before and after the change."""
+
+    def lines(machine: Machine) -> tuple[str, ...]:
+        old, new = values[machine]
+        return describe_difference(old, new, _own_values(remote, machine) if depends_on_own_files(old, new) else {})
+
+    with ThreadPoolExecutor(PARALLEL) as pool:
+        return dict(zip(values, pool.map(lines, values), strict=True))
+
+
+def _own_values(remote: RemoteClient, machine: Machine) -> OwnValues | None:
+    """Return what a machine's own files set, or None if it is offline, refuses, or has an agent that is too old."""
+    try:
+        settings = remote.own_settings(machine)
+    except ControlError:
+        return None
+    found: dict[str, Any] = {}
+    for name, value in settings.items():
+        if item := re.fullmatch(r"(.+)\[\d+\]", name):
+            if isinstance(items := found.setdefault(item[1], []), list):
+                items.append(value)
+        else:
+            found[name] = value
+    return found

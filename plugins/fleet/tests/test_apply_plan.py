@@ -1,0 +1,87 @@
+"""The plan of `kairos apply` shows the value that a machine will have, and no secret."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from kairos_fleet.apply.layers import Values, format_file
+from kairos_fleet.cli.apply_plan import plan_changes
+from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.remote import sources
+from kairos_fleet.remote.request import Query
+from kairos_fleet.rollout.planning import Machine
+
+from kairos_app.doctor.partial_config import read_partial_config
+from kairos_core import ControlError, PeerId
+from kairos_core.config import parse_config
+from kairos_core.registry.registry import load_plugins
+from kairos_testing.agents import Network
+
+NODE = Machine(peer=PeerId(bytes(32)), name="node")
+MIRROR = "k3s: {registries: {mirrors: {docker.io: {endpoint: [%s]}}}}"
+ENDPOINT = "k3s.registries.mirrors.docker.io.endpoint"
+
+
+def applied(tmp_path: Path, text: str) -> Values:
+    (file := tmp_path / "change.yaml").write_text(text)
+    return read_partial_config(file)[0]
+
+
+def plan(old: Values, new: Values, answer: list[Any] | ControlError) -> tuple[str, ...]:
+    """Return the plan for a machine that gives this answer about its own files."""
+
+    def post(*_: object) -> dict[str, Any]:
+        if isinstance(answer, ControlError):
+            raise answer
+        return {"caller": str(NODE.peer), "challenge": "", "session": "", "items": answer, "done": True}
+
+    api: Any = SimpleNamespace(post=post, delete=lambda *_: None)
+    return plan_changes(RemoteClient(api, None), {NODE: (old, new)})[NODE]
+
+
+async def test_the_plan_shows_the_lists_that_the_agent_then_reads(tmp_path: Path) -> None:
+    mirrors = {"docker.io": {"endpoint": ["https://old"]}}
+    k3s = {"args": ["--disable", "traefik", "--etcd-s3-secret-key=hunter2"], "registries": {"mirrors": mirrors}}
+    (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config(sections={"k3s": k3s}))
+    host: Any = SimpleNamespace(config_paths=(str(own),))
+    answer = [each async for each in sources.read(host, Query(subject="settings"))]
+    assert ["p2p.network_token", "***"] in answer
+    assert "hunter2" not in str(answer)
+
+    change = (
+        "k3s:\n  args: [--disable, servicelb, --disable, traefik]\n"
+        "  registries: {mirrors: {docker.io: {endpoint: ['https://new']}}}"
+    )
+    new = applied(tmp_path, change)
+    arguments, endpoints = plan({}, new, answer)
+    assert endpoints == f'+ {ENDPOINT}: ["https://old", "https://new"] (the machine\'s own files set ["https://old"])'
+    shown = '["--disable", "traefik", "--etcd-s3-secret-key=***", "--disable", "servicelb"]'
+    assert arguments.startswith(f"+ k3s.args: {shown} ")
+    read = parse_config([("own", own.read_text()), ("applied", format_file(new))], load_plugins().sections())
+    assert json.dumps(read.k3s.args).replace("hunter2", "***") == shown
+
+
+def test_a_changed_or_removed_list_keeps_the_machines_own_items(tmp_path: Path) -> None:
+    first, second = (applied(tmp_path, MIRROR % each) for each in ("a", "b"))
+    answer = [[f"{ENDPOINT}[0]", "own"]]
+    assert plan(first, second, answer)[0].startswith(f'~ {ENDPOINT}: ["own", "a"] -> ["own", "b"] ')
+    assert plan(first, {}, answer) == (f'- {ENDPOINT}: ["a"] (the machine\'s own files decide again: ["own"])',)
+    assert plan({}, applied(tmp_path, MIRROR % ""), answer)[0].startswith(f'+ {ENDPOINT}: ["own"] ')
+    assert plan({}, first, []) == (f'+ {ENDPOINT}: ["a"]',)
+
+
+@pytest.mark.parametrize(
+    "answer", [ControlError("too old for this request"), [1], [["a"]], [[1, 2]], [["a", 1]] * 3000]
+)
+def test_without_a_valid_answer_the_plan_says_that_a_list_may_have_more_items(tmp_path: Path, answer: Any) -> None:
+    [line] = plan({}, applied(tmp_path, MIRROR % "a"), answer)
+    assert line == f'+ {ENDPOINT}: ["a"] (after any items in the machine\'s own files, which it has not reported)'
+
+
+def test_no_machine_is_asked_about_a_single_value(tmp_path: Path) -> None:
+    nobody: Any = None
+    assert plan_changes(nobody, {NODE: ({}, applied(tmp_path, "p2p: {dns: true}"))}) == {NODE: ("+ p2p.dns: true",)}
