@@ -14,11 +14,12 @@ from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugin_commands import find_plugin_command
 from kairos_app.cli.run_node import Listening
 from kairos_app.cli.token import GET_KUBECONFIG
+from kairos_app.doctor.config_check import check_config
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
 from kairos_app.doctor.host_checks import examine_foreign_kubernetes, examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
-from kairos_app.doctor.plugin_settings import as_the_agent, plugin_problems
+from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.health.summary import as_warning
 from kairos_app.install.definition import AgentService, RelayService
 from kairos_app.install.executable import foreign_owner, program_in, running_program
@@ -31,7 +32,6 @@ from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
 from kairos_core.model import Severity
 from kairos_core.registry.builtin_names import RELAY_COMMAND
-from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 from kairos_core.system import is_root
 
@@ -152,13 +152,12 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> Seque
             f"to {lasting_directory()}/kairos.yaml, or name it with --config. For a new cluster, write that file on "
             "your laptop with: kairos init"
         )
-    installed = load_plugins()
-    parsed = parse_with_plugins(documents, installed)
-    problems = plugin_problems(documents, parsed, installed)
+    checked = check_config(documents)
+    problems = checked.problems
     if problems.errors or (problems.missing and root == HERE):  # an image may have other plugins
         raise ConfigError("\n".join((*problems.errors, *problems.missing)))
-    config, plugins = as_the_agent(parsed, installed)
-    for warning in (*config.warnings, *plugins.warnings, *problems.missing):
+    config, plugins = as_the_agent(checked.config, load_plugins())
+    for warning in (*checked.warnings, *problems.missing):
         _warn(warning)
     network_block(config)
     finding = secrecy(public_documents(documents), config)

@@ -12,12 +12,11 @@ from kairos_app.cli.config_files import own_or_selected
 from kairos_app.cli.config_schema import config_schema
 from kairos_app.cli.options import PLACES, cluster_option, json_option
 from kairos_app.cli.output import print_json
-from kairos_app.doctor.plugin_settings import plugin_problems
+from kairos_app.doctor.config_check import check_config
 from kairos_app.install.machine_config import edited_documents, header_warnings
 from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
-from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 
 
@@ -62,10 +61,9 @@ def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool
 
 def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool) -> tuple[list[str], list[str]]:
     """Return the errors in the choice of plugins, and all warnings. Raises ConfigError for other errors."""
-    installed = load_plugins()
-    config = parse_with_plugins(documents, installed, allow_missing=allow_missing_plugins)
-    problems = plugin_problems(documents, config, installed)
-    warnings = [*config.warnings, *problems.warnings, *header_warnings(documents)]
+    checked = check_config(documents, allow_missing=allow_missing_plugins)
+    problems = checked.problems
+    warnings = [*checked.warnings, *header_warnings(documents)]
     if allow_missing_plugins:
         return problems.errors, [*warnings, *problems.missing]
     if problems.missing:

@@ -24,6 +24,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_files import DeployedFiles
 from kairos_deploy.deployment import Options
 from kairos_deploy.facts import Facts
+from kairos_deploy.file_check import check_file
 from kairos_deploy.hand_back import undo_adoption
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.machine import MAX_LINE, AgentStatus, Machine, on_each, raise_for
@@ -60,6 +61,7 @@ class Adoption:
         existing = ConfigFile.read(options.path)
         if existing:
             options.choices.check_against(existing)
+            check_file(existing)
         else:
             options.choices.check()
         cgroups = MemoryCgroups(is_allowed=False, timeout=options.timeout)

@@ -15,9 +15,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.output import printable
 from kairos_app.cli.plugin_commands import plugin_command_names
-from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
@@ -26,6 +24,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_builds import deployed_builds, record_builds
 from kairos_deploy.deployed_files import ANY_MACHINE, DeployedFiles
 from kairos_deploy.facts import CONFIG
+from kairos_deploy.file_check import check_file
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.ip_versions import check_ip_versions
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
@@ -97,7 +96,7 @@ class Deployment:
         choices = options.choices if existing else replace(options.choices, nodes=self._nodes)
         if existing:
             choices.check_against(existing)
-            _check_plugins(existing)
+            check_file(existing, may_refuse=True)
         else:
             choices.check()
         engine = existing.summary.engine if existing else choices.engine or "k3s"
@@ -109,8 +108,8 @@ class Deployment:
         self._blank = [machine for machine in self._incomplete if not is_installed(machine)]
         await self._find_archives()
         config = existing or await self._create_config(choices)
-        for warning in config.summary.warnings:
-            click.echo(f"Warning: {printable(warning)}", err=True)
+        if not existing:
+            check_file(config)
         bridge = Bridge(config)
         try:
             await self._deploy(config, bridge, is_new=existing is None)
@@ -399,18 +398,6 @@ class Deployment:
                 f"{self._machines[0].doctor_command}"
             )
         return clusters.pop()
-
-
-def _check_plugins(config: ConfigFile) -> None:
-    """Raise DeployError for a choice of plugins that no agent accepts.
-
-    A machine may have plugins that this computer lacks, so each machine checks the names before it is changed.
-    """
-    problems = check_plugin_settings([(str(config.path), config.text)])
-    if problems.errors:
-        raise DeployError("\n".join(problems.errors))
-    for warning in (*problems.warnings, *problems.missing):
-        click.echo(f"Warning: {warning}", err=True)
 
 
 def _is_broken(machine: Machine) -> bool:

@@ -25,10 +25,15 @@ def settings_of(text: str) -> dict[str, Any]:
             break
         name, value = pending.pop()
         if isinstance(value, Mapping):
-            pending += [(f"{name}.{key}" if name else str(key), child) for key, child in value.items()]
+            pending += [(f"{name}.{key}" if name else _top_level(str(key)), child) for key, child in value.items()]
         elif name:
             found[name] = value
     return found
+
+
+def _top_level(key: str) -> str:
+    """Quote a key such as `p2p.dns`. It has no effect, so it differs from the nested setting of that name."""
+    return f'"{key}"' if "." in key else key
 
 
 def differing(one: Mapping[str, Any], other: Mapping[str, Any]) -> list[str]:

@@ -23,6 +23,7 @@ from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
 from kairos_core import ConfigError
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
+from kairos_deploy.file_check import check_file
 from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config
 from kairos_deploy.os_config import bundle_address, os_cloud_config
 
@@ -141,6 +142,7 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
         config = _create(path, choices, may_ask=sys.stdin.isatty() and not yes, pins_k3s=not printing.bundle)
     elif printing.is_wanted:
         choices.check_against(config)
+        check_file(config)
     else:
         raise ConfigError(
             f"{path} exists, and was not changed. For another cluster, add --cluster NAME or --config FILE."

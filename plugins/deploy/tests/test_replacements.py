@@ -188,3 +188,9 @@ def test_the_checksums_and_the_measurements_do_not_replace_each_other(tmp_path):
     DeployedFiles(config.path).record({"n1": FIRST})
     assert remember(config, {"B": ""}) == {"A": "slow", "B": ""}
     assert DeployedFiles(config.path).is_own("n1", FIRST, None)
+
+
+def test_moving_a_key_with_dots_into_its_block_counts_as_a_change() -> None:
+    old = Network.new(1).cloud_config()
+    lines = describe_changes(f"{old}memory_reserve.enabled: false\n", f"{old}memory_reserve: {{enabled: false}}\n")
+    assert "+ memory_reserve.enabled: false" in lines
