@@ -98,7 +98,8 @@ def test_a_printed_block_takes_effect_or_the_error_says_where_its_keys_go(cluste
             parse(clusters_file + text)
     else:
         assert parse(clusters_file + text) == parse(clusters_file, text)
-    assert_in_effect(clusters_file, text)
+    is_whole_file = "network_token" in text
+    assert_in_effect("" if is_whole_file else clusters_file, text)
 
 
 def assert_in_effect(clusters_file: str, text: str) -> None:
