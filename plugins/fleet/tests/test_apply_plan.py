@@ -58,9 +58,9 @@ async def test_the_plan_shows_the_lists_that_the_agent_then_reads(tmp_path: Path
     )
     new = applied(tmp_path, change)
     arguments, endpoints = plan({}, new, answer)
-    assert endpoints == f'+ {ENDPOINT}: ["https://old", "https://new"] (the machine\'s own files set ["https://old"])'
+    assert endpoints == f'+ {ENDPOINT}: ["https://old", "https://new"] (the machine\'s own files set the first item)'
     shown = '["--disable", "traefik", "--etcd-s3-secret-key=***", "--disable", "servicelb"]'
-    assert arguments.startswith(f"+ k3s.args: {shown} ")
+    assert arguments == f"+ k3s.args: {shown} (the machine's own files set the first 3 items)"
     read = parse_config([("own", own.read_text()), ("applied", format_file(new))], load_plugins().sections())
     assert json.dumps(read.k3s.args).replace("hunter2", "***") == shown
 

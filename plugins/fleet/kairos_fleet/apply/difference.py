@@ -35,7 +35,8 @@ def describe_difference(old: Values, new: Values, own: OwnValues | None = Mappin
         if _is_list(new[key]) and own is None:
             line += " (after any items in the machine's own files, which it has not reported)"
         elif _is_list(new[key]) and isinstance(theirs, list) and theirs:
-            line += f" (the machine's own files set {_text(theirs)})"
+            items = "item" if len(theirs) == 1 else f"{len(theirs)} items"
+            line += f" (the machine's own files set the first {items})"
         lines.append(line)
     return tuple(lines)
 
