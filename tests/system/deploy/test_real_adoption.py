@@ -100,7 +100,7 @@ async def run_installer(machine, *words, **variables):
 
 async def owners_kubectl(site, server, release):
     """Return a kubectl on the laptop, with a kubeconfig that was copied before the adoption."""
-    await site.laptop.run("install", "-m755", str(release.kubectl_program), f"{site.home}/bin/kubectl")
+    await asyncio.to_thread(shutil.copy, release.kubectl_program, site.file("bin/kubectl"))  # the laptop hides /root
     text = server.path("/etc/rancher/k3s/k3s.yaml").read_text().replace("127.0.0.1", server.ipv4)
     keys = [server.path(f"{DATA}/server/tls/client-admin.{end}").read_text() for end in ("crt", "key")]
     site.laptop.path("/var/lib/client.pem").write_text("".join(keys))
