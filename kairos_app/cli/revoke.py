@@ -37,12 +37,12 @@ Limits of a revocation:
 
 OF_A_MASTER = """\
 A master has the keys of the cluster's CA and all Secrets. Anyone who has it and can reach port 6443 is a cluster
-admin. Only a new CA or a new cluster removes that access, and a restore does not:
+admin. Only a new CA or a new, empty cluster removes that access, and a restore does not:
 kairos cluster new-generation --force"""
 
 OF_A_KEY_HOLDER = """\
 It has had the keys of the cluster's CA and all Secrets. Anyone who has copied them, or recovers them from its disk, is
-a cluster admin. Only a new CA or a new cluster removes that access, and a restore does not:
+a cluster admin. Only a new CA or a new, empty cluster removes that access, and a restore does not:
 kairos cluster new-generation --force"""
 
 OF_THE_HTTPS_CA = """\

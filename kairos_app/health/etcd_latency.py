@@ -30,8 +30,8 @@ def examine_distance(view: View, decision: Decision | None, round_trips: Mapping
         message = f"masters are far from this one: {names}; every write to the cluster waits for a majority of masters"
         remedy = Remedy(
             "set p2p.site on all machines, one name per location, so that new masters are chosen from one site. Then, "
-            f"once that site has a worker to take its place, move the volumes off {far[0][1]}, and erase its "
-            "Kubernetes data there: ",
+            "once that site has a worker to take its place, move the far master's volumes away. To erase its "
+            f"Kubernetes data, run on {far[0][1]}: ",
             Command("kairos leave"),
         )
         yield Finding("distance", Severity.NOTE, message, remedy, code="masters-far-apart")

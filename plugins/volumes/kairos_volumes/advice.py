@@ -18,4 +18,6 @@ def start_or_restore(machine: str, claim: str, command: str = "") -> Remedy:
 
 def mount_or_restore(claim: str) -> Remedy:
     """Return the advice for a volume whose directory is missing."""
-    return Remedy("If its disk is not mounted, mount it. ", restore_if("the data was deleted or is lost", claim))
+    back_up = Command(f"kairos volume backup {claim}")
+    mount = Remedy("If its disk is not mounted, mount it, restart its pods, and run `", back_up, "`. ")
+    return Remedy(mount, restore_if("the data was deleted or is lost", claim))

@@ -77,7 +77,8 @@ def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
     if not names:
         return []
     return [
-        f"- A restore keeps the cluster's keys: {theft.describe(names)}. If it was stolen, run: {theft.NEW_CLUSTER}"
+        f"- A restore keeps the cluster's keys: {theft.describe(names)}. If it was stolen, start again with an empty "
+        f"cluster: {theft.NEW_CLUSTER}"
     ]
 
 
