@@ -99,8 +99,12 @@ def exit_advice(summary: Summary) -> str:
     Only an undo gives all machines the same state again.
     """
     if summary.can_undo:
-        return Remedy("To undo the change: ", Command(f"kairos rollout undo {summary.kind}"))
+        cost = _COST_OF_UNDO.get(summary.kind, "")
+        return Remedy(f"To undo the change{cost}: ", Command(f"kairos rollout undo {summary.kind}"))
     return Remedy("To give up: ", Command(f"kairos rollout abort {summary.kind}"))
+
+
+_COST_OF_UNDO = {"kubernetes": " (for a new minor version, by a restore that loses later changes)"}
 
 
 def summarize(view: View, order: Order) -> Summary:
