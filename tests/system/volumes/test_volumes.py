@@ -359,7 +359,8 @@ async def test_a_single_machine_keeps_old_backups_through_a_prune_and_a_deleted_
     await node.machine.run("umount", f"{DATA}/db")
     (volume / "file").unlink()
     assert f"no longer mounted at {DATA}/db" in await cluster.kairos("volume", "backup", "db", code=1)
-    await cluster.until_problem("db", "kairos volume restore default/db")
+    await cluster.until_problem("db", "no longer mounted")
+    await cluster.until_row("db", lambda row: row["problem"]["commands"][-1] == "kairos volume restore default/db")
     await cluster.restore("db")
     assert (await cluster.back_up("db"))["size"] == len(SECRET)
 
