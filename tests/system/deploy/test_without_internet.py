@@ -86,7 +86,8 @@ class RealK3s:
         for machine in machines:
             machine.path("/etc/kairos").mkdir(exist_ok=True)
             machine.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(newer.sections(installs=False)))
-        await site.laptop.run("install", "-m755", str(newer.kubectl_program), f"{site.home}/bin/kubectl")
+        await asyncio.to_thread(shutil.copy, newer.kubectl_program, site.file("bin/kubectl"))  # the laptop hides /root
+        site.file("bin/kubectl").chmod(0o755)
 
     async def check(self, site, version):
         command = ["sh", "-c", "trap exit TERM; sleep 9999 & wait"]
@@ -212,7 +213,8 @@ async def live(site, k3s, nas):
     await asyncio.to_thread(shutil.copytree, holder.path(NAS), nas)
 
     site = await lose_everything(site, ["nuc-1"], lambda new: cut_off_blank(new, k3s))
-    await asyncio.to_thread(shutil.copytree, nas, site.laptop.path(NAS))
+    for machine in (site.laptop, *site.machines):  # the restore starts a new copy there
+        await asyncio.to_thread(shutil.copytree, nas, machine.path(NAS))
     await site.laptop.run("chown", "-R", "admin", NAS)
     await type_in(site, "kairos operator recover", "Recovery phrase", phrase)
     await run(site, f"kairos init --from {NAS} --nodes 1")
