@@ -18,7 +18,7 @@ from kairos_core.config import parse_config
 from kairos_core.model import Finding, Role, Severity
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
-from kairos_testing.lifecycle.new_bridge import LOCAL_NOTES
+from kairos_testing.lifecycle.new_bridge import LOCAL_CODES
 
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs/reference/findings.md").read_text()
@@ -125,14 +125,19 @@ def test_each_code_is_local_or_has_a_known_way_to_the_laptop() -> None:
     assert {code for code in shared_codes() if f'"{code}"' not in texts} == set()
 
 
-def test_a_code_of_one_machine_is_listed_as_local_unless_that_machine_publishes_it() -> None:
+@cache
+def codes_of_one_machine() -> set[str]:
     kinds = runpy.run_path(str(ROOT / "scripts/finding_kinds.py"))["declared_kinds"]()
-    of_one_machine = {code for code, keywords in kinds.items() if keywords.get("is_per_machine") == "True"}
-    assert of_one_machine - local_codes() == {"disk-read-only", "kubernetes-keeps-exiting", "undervoltage"}
+    return {code for code, keywords in kinds.items() if keywords.get("is_per_machine") == "True"}
 
 
-def test_the_lifecycle_test_overlooks_only_local_notes() -> None:
-    assert local_codes() >= LOCAL_NOTES
+def test_a_code_of_one_machine_is_listed_as_local_unless_that_machine_publishes_it() -> None:
+    assert codes_of_one_machine() - local_codes() == {"disk-read-only", "kubernetes-keeps-exiting", "undervoltage"}
+
+
+def test_the_lifecycle_test_knows_the_local_codes_of_the_manual() -> None:
+    of_the_command = set(codes_by_table()["Checks of the command"])
+    assert local_codes() - of_the_command - codes_of_one_machine() == LOCAL_CODES
 
 
 def test_a_bridge_without_root_runs_the_jobs_that_read_findings_from_the_ledger() -> None:

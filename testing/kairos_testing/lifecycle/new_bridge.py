@@ -23,10 +23,16 @@ LOOKS = 5
 PAUSE = 50.0
 """Seconds between two looks, each with another bridge. A machine may need 180 to publish a problem."""
 
-LOCAL_NOTES = frozenset(
-    {"configuration-warning", "masters-far-apart", "path-relayed", "sites-unnamed", "vpn-drops", "vpn-relayed"}
-)
-"""The local notes that a lab can cause, and whose kind does not say that they are of one machine."""
+_WITHOUT_KIND = """
+    applications-public cannot-close-connections cloud-config-rejected cluster-not-found configuration-warning
+    dht-unreachable double-nat elastic-ip-differs elastic-ip-interface-differs elastic-ip-outside kubernetes-stopped
+    masters-far-apart members-unreachable more-services-public more-volume-restores mtu-too-small-for-ipv6
+    names-conflict no-common-ip-version not-elected path-relayed pending-approval pods-through-flannel
+    port-mapping-refused relay-needs-linux revoked service-public sites-unnamed stage-running symmetric-nat
+    two-symmetric-nats udp-blocked vpn-drops vpn-relayed vpn-subnet-unknown wireguard-unknown
+"""
+LOCAL_CODES = frozenset(_WITHOUT_KIND.split())
+"""The local findings of an agent whose kind does not say that they are of one machine. The manual lists them."""
 
 _FROM_ELSEWHERE = ("machine-reports-problem", "other-clock-skew")
 """The codes under which others show a machine's local problem."""
@@ -46,12 +52,12 @@ def differences(master: Answers, laptop: Answers) -> Iterator[str]:
     on_laptop = _keys(laptop.doctor)
     is_named = any((code, name) in on_laptop for code in _FROM_ELSEWHERE)
     for each in master.doctor:
-        is_local = bool((each.get("kind") or {}).get("is_per_machine"))
+        is_local = each["code"] in LOCAL_CODES or (each.get("kind") or {}).get("is_per_machine")
         if each["verdict"] == "ok" or _key(each) in on_laptop:
             continue
         if each["verdict"] == "wrong" and not (is_local and is_named):
             yield f"only {name} reports the problem {each['code']}: {each['message']}"
-        if each["verdict"] == "note" and not (is_local or each["code"] in LOCAL_NOTES):
+        if each["verdict"] == "note" and not is_local:
             yield f"only {name} has the note {each['code']}: {each['message']}"
     known = _keys(master.doctor) | {(code, name) for code in _FROM_ELSEWHERE}
     for each in laptop.doctor:
@@ -94,9 +100,15 @@ async def ask_new_bridge(world: World) -> Answers:
     try:
         answers = Answers(status=await _run(laptop, "status"), doctor=await _run(laptop, "doctor"))
         laptop.require_no_crash()
-        return answers
     finally:
         await laptop.power_off()
+
+    async def is_gone() -> bool:
+        status = await world.laptop.get("status")
+        return bool(status) and not any(each["name"] == laptop.name and each["alive"] for each in status["machines"])
+
+    await world.until("the spare laptop counts as offline", is_gone)  # or the next command may wait for it
+    return answers
 
 
 async def _run(laptop: Host, command: str) -> Any:
