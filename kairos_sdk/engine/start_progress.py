@@ -19,7 +19,7 @@ _NODE = re.compile(r"the node (\S+) is not Ready in Kubernetes: ")
 def start_step(message: str) -> str:
     """Return the step that a starting machine has reached, without the reason why that step is not done yet."""
     if _API_SERVER.match(message):
-        return "waiting for the API server"
+        return "the API server is starting"
     if found := _NODE.match(message):
         return f"waiting until the node {found[1]} is Ready"
     return without_log_error(message)
