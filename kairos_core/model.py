@@ -201,10 +201,15 @@ class Attachment:
 
 @dataclass(frozen=True, slots=True)
 class Join:
-    """The data that a node needs to join a cluster: the API server's URL (`https://10.1.0.7:6443`) and a join token."""
+    """The data that a node needs to join a cluster: the API server's URL (`https://10.1.0.7:6443`) and a join token.
+
+    If `server` is an elastic IP, a worker in the VPN also gets `vpn_server`: the URL of a master in the VPN, which
+    works from other sites too.
+    """
 
     server: str
     token: SecretStr
+    vpn_server: str = field(default="", kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)

@@ -129,7 +129,7 @@ def examine_host(
         yield from _discoveries(config, plugins)
         return
     previews = possible_previews(config, plugins)
-    yield from examine_requirements(machine, config, plugins, previews)
+    yield from examine_requirements(machine, config, plugins, previews, has_agent=has_agent)
     yield from examine_guests(machine, config, guest_port)
     yield from examine_image(Path(name) for name, _ in documents)
     yield from examine_service(previews)
@@ -141,13 +141,18 @@ def examine_host(
 
 
 def examine_requirements(
-    machine: MachineFacts, config: Config, plugins: PluginRegistry, previews: Sequence[tuple[NodePlan, Preview]]
+    machine: MachineFacts,
+    config: Config,
+    plugins: PluginRegistry,
+    previews: Sequence[tuple[NodePlan, Preview]],
+    *,
+    has_agent: bool = False,
 ) -> Iterator[Finding]:
     """Yield findings on what a node needs from the running machine: its kernel, networks, ports and programs."""
     yield from examine_machine(machine, config, previews)
     yield from examine_kubernetes_ports(machine, config, plugins, previews)
     yield from examine_traffic(machine, config, previews)
-    yield from examine_host_networks(config, plugins)
+    yield from examine_host_networks(config, plugins, may_be_master=not has_agent)  # an agent checks that by its role
     yield from _os_version(config, plugins)
     yield examine_peer_ports(config)
     yield from examine_plugins(config, plugins)

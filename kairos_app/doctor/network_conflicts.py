@@ -16,7 +16,7 @@ from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink import InterfaceAddress, interface_addresses
 from kairos_core.model import Finding, FindingKind, Role, Severity
-from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips
+from kairos_core.registry.builtin_names import has_ranges_in_plugin, neighbour_elastic_ips, runs_over_overlay
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.runtime.node_ip import wanted_addresses
 from kairos_core.system import IS_LINUX
@@ -59,9 +59,12 @@ def read_host_networks() -> HostNetworks:
 
 
 def examine_host_networks(
-    config: Config, plugins: PluginRegistry, around: HostNetworks | None = None
+    config: Config, plugins: PluginRegistry, around: HostNetworks | None = None, *, may_be_master: bool = True
 ) -> Iterator[Finding]:
-    """Yield conflicts between the configuration and this machine's networks, if the machine will run Kubernetes."""
+    """Yield conflicts between the configuration and this machine's networks, if the machine will run Kubernetes.
+
+    Without `may_be_master`, a machine in the VPN need not be in the LAN of the elastic IP.
+    """
     try:
         roles = [role for role in possible_roles(config, plugins) if role is not Role.NONE]
     except KairosError:  # reported elsewhere
@@ -74,7 +77,8 @@ def examine_host_networks(
         for sentence in overlap_warnings(config):
             yield replace(configuration_advice(sentence), check="addresses", verdict=Severity.WRONG)
     yield from _lan(around, taken)
-    yield from _elastic_ip(config, around, roles, taken)
+    if may_be_master or not runs_over_overlay(config):
+        yield from _elastic_ip(config, around, roles, taken)
     yield from _node_ip(config, around)
     yield from examine_pod_ip_versions(config, around.internet_versions, allows_ipv6=around.allows_ipv6)
 
@@ -114,6 +118,8 @@ def _elastic_ip(
             shown = ", ".join(f"{each.own.network} of {each.interface}" for each in networks[:_SHOWN]) or "none"
             message = f"the elastic IP {eip} is outside this machine's subnets ({shown}), so ARP cannot reach it"
             remedy = "set kubevip.eip to a free address of the LAN, or announce it by BGP"
+            if Role.WORKER in roles and runs_over_overlay(config):
+                remedy += ". If this machine is at another site, set p2p.role: worker"
             yield Finding("elastic IP", Severity.WRONG, message, remedy, code="elastic-ip-outside", subject=str(eip))
 
 

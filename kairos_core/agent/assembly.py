@@ -33,6 +33,7 @@ from kairos_core.registry.builtin_names import (
     FIREWALL_PLUGIN,
     feature_of,
     is_used_by_kubernetes,
+    runs_over_overlay,
     switches,
     wants_approved_routes,
     wants_firewall,
@@ -358,6 +359,7 @@ def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str
         outage=p2p.auto.ha.replace_after,
         patience=p2p.auto.ha.replace_after,
         awaits_restore=token.kairos is not None and token.kairos.awaits_restore,
+        uses_vpn=runs_over_overlay(config),
     )
 
 

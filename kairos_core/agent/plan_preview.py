@@ -21,7 +21,13 @@ from kairos_core.host.lan_addresses import attachment_of, lan_attachment
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Preview, Role
-from kairos_core.registry.builtin_names import elastic_ips, feature_of, is_used_by_kubernetes, overlay_settings
+from kairos_core.registry.builtin_names import (
+    elastic_ips,
+    feature_of,
+    is_used_by_kubernetes,
+    overlay_settings,
+    runs_over_overlay,
+)
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.registry.selection import selected_names
@@ -89,7 +95,8 @@ def plan_of(config: Config, role: Role, attachment: Attachment, *, port: int = A
     p2p = network_block(config)
     database = p2p.auto.ha.external_db
     joins = role in (Role.HA, Role.WORKER) and p2p.auto.enabled
-    server = f"https://{attachment.endpoint or '<the address of a master>'}:{port}"
+    elastic_ip = None if role is Role.WORKER and runs_over_overlay(config) else attachment.endpoint
+    server = f"https://{elastic_ip or '<the address of a master>'}:{port}"
     return NodePlan(
         role=role,
         node_name=kubernetes_name(host_name(config)).lower(),

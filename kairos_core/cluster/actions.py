@@ -42,6 +42,8 @@ class Spec:
     degraded for longer; a lower one may replace a master that is only rebooting."""
     awaits_restore: bool = field(default=False, kw_only=True)
     """Whether the first generation has no cluster of its own. See `Terms.awaits_restore`."""
+    uses_vpn: bool = field(default=False, kw_only=True)
+    """Whether Kubernetes runs over the VPN."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -284,7 +284,7 @@ def _start(base: Actions, view: View, spec: Spec, decision: Decision, moment: Mo
     if (base.local.durable.runs, base.local.durable.serves) != (decision.cluster_id, role is not Role.WORKER):
         # If Kubernetes is ready here, it still runs the old plan: as a worker, or in an earlier generation's cluster.
         base = replace(base, local=replace(base.local, engine=EngineStatus(EngineState.STARTING)))
-    join, missing = find_join(view, decision, base.local, role)
+    join, missing = find_join(view, decision, base.local, role, uses_vpn=spec.uses_vpn)
     if role is not Role.WORKER:
         base = remove_leaving_nodes(_share(base, view, spec, decision), view, decision)
     if not initialises and join is None:

@@ -26,7 +26,7 @@ def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: J
     assert attachment is not None
     assert role is not None
     rejoin = find_rejoin(view, decision, base.local) if role is Role.CLUSTER_INIT else None
-    server = join.server if join else rejoin
+    server = (join.vpn_server or join.server) if join else rejoin
     base = replace(base, local=remembered(base.local, server, view, decision))
     plan = NodePlan(
         role=role,

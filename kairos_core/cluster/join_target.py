@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 from kairos_core.cluster import roles
@@ -11,7 +12,9 @@ from kairos_core.cluster.view import ApiServer, View
 from kairos_core.model import Address, EngineState, Join, PeerId, Role
 
 
-def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> tuple[Join | None, str]:
+def find_join(
+    view: View, decision: Decision, local: LocalState, role: Role, *, uses_vpn: bool = False
+) -> tuple[Join | None, str]:
     """Return the API server and join token for a node in this role, or None and a message on what is missing."""
     masters = roles.masters(view, decision) - {view.me}
     is_last = all((decision.cluster_id, peer) in view.departures for peer in masters)
@@ -30,18 +33,29 @@ def find_join(view: View, decision: Decision, local: LocalState, role: Role) -> 
     if token is None:
         sealer = name if decision.init in masters else "a master"
         return None, f"waiting for the join token, which {sealer} has not sealed to this node yet"
-    # Prefer the initialiser while it is usable, otherwise another master. k3s balances its own load once it has joined,
-    # so keep the choice while this process runs and a server known to k3s still has its address: k3s learns about moved
-    # servers from that one.
+    # Prefer the initialiser while it is usable, otherwise another master.
     usable = _usable(view, decision, masters)
-    best = min(servers, key=lambda s: (s.peer not in usable, s.peer != decision.init, s.peer))
+    servers.sort(key=lambda s: (s.peer not in usable, s.peer != decision.init, s.peer))
+    # Masters stay with the elastic IP: one at another site must not join, or its kube-vip could take that address away.
+    if role is Role.WORKER and uses_vpn and servers[0].node_ip:
+        in_vpn = [server.without_elastic_ip() for server in servers]
+        return Join(_url(servers[0]), token, vpn_server=_kept_or_best(in_vpn, usable, local)), ""
+    return Join(_kept_or_best(servers, usable, local), token), ""
+
+
+def _kept_or_best(servers: Sequence[ApiServer], usable: set[PeerId], local: LocalState) -> str:
+    """Return the URL that this process has joined through, or else that of the first server.
+
+    k3s balances its own load once it has joined. So the choice is kept while a server known to k3s still has its
+    address: k3s learns about moved servers from that one.
+    """
     # If Kubernetes is not running yet, as after a role change, a lost server can be replaced. But a changed plan must
     # not start a Kubernetes that an administrator has stopped.
     is_up = local.engine.state in (EngineState.READY, EngineState.STOPPED) or local.joined in {
         _url(s) for s in servers if s.peer in usable
     }
     is_kept = local.joined is not None and is_up and not local.known.isdisjoint(map(_url, servers))
-    return Join(local.joined if local.joined and is_kept else _url(best), token), ""
+    return local.joined if local.joined and is_kept else _url(servers[0])
 
 
 def _usable(view: View, decision: Decision, masters: set[PeerId]) -> set[PeerId]:
@@ -84,6 +98,9 @@ def remembered(local: LocalState, server: str | None, view: View, decision: Deci
     """Return the local state, updated with the API server used for joining and the other known API servers."""
     if server is None:
         return replace(local, joined=None, known=frozenset())
-    offered = frozenset(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id)
+    servers = [s for s in view.servers if s.cluster_id == decision.cluster_id]
+    offered = frozenset(map(_url, servers))
+    if server not in offered:  # this node uses the masters' own addresses
+        offered |= {_url(s.without_elastic_ip()) for s in servers}
     known = local.known | offered if server == local.joined else offered | {server}
     return replace(local, joined=server, known=known)

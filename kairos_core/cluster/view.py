@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from functools import cached_property
 from operator import attrgetter
@@ -106,6 +106,10 @@ class ApiServer:
     node_ip: str = field(default="", kw_only=True)
     pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # see `EngineStatus`
     lacks_reserve: bool = field(default=False, kw_only=True)  # see `EngineStatus`
+
+    def without_elastic_ip(self) -> ApiServer:
+        """Return this server with the master's own address as its endpoint."""
+        return replace(self, endpoint=self.node_ip, node_ip="") if self.node_ip else self
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,6 +78,9 @@ class Engine(ABC):
     needs_storage_class: bool = False
     """True if the distribution brings no StorageClass. The plugin `volumes` then provides one."""
 
+    joins_through_vpn: bool = False
+    """True if a worker needs no elastic IP, because it uses `Join.vpn_server` or the addresses of `use_servers`."""
+
     coredns_config_map: str = "coredns"
     """The ConfigMap in kube-system that has CoreDNS' Corefile. The plugin `names` adds the .kairos names to it."""
 

@@ -136,6 +136,11 @@ def is_used_by_kubernetes(network: Provider, p2p: P2P) -> bool:
     return feature_of(network) != "overlay" or p2p.vpn.use
 
 
+def runs_over_overlay(config: Config) -> bool:
+    """Return True if Kubernetes runs over the VPN."""
+    return config.p2p is not None and config.p2p.vpn.used
+
+
 def core_blocks(config: Config) -> Mapping[str, object]:
     """Return the configuration sections that are parsed without any plugin, by key."""
     return {"p2p": config.p2p, "kubevip": config.kubevip, "k3s": config.k3s, "k3s-agent": config.k3s_agent}

@@ -23,7 +23,7 @@ def found() -> Found:
     """Return a function that checks a configuration on a machine with the given addresses on eth0, eth1, …"""
     plugins = load_plugins()
 
-    def examine(addresses: str, text: str = "", *, p2p: str = "", **machine) -> list[Finding]:
+    def examine(addresses: str, text: str = "", *, p2p: str = "", may_be_master=True, **machine) -> list[Finding]:
         document = f"p2p: {{network_token: {TOKEN}{p2p}}}\n{text}"
         config = parse_config([("a.yaml", document)], plugins.sections())
         cards = [InterfaceAddress(f"eth{place}", ip_interface(each)) for place, each in enumerate(addresses.split())]
@@ -31,7 +31,7 @@ def found() -> Found:
             InterfaceAddress("lo", ip_interface("127.0.0.1/8")),
             InterfaceAddress("cni0", ip_interface("10.42.0.1/24")),
         ]
-        return list(examine_host_networks(config, plugins, HostNetworks(cards, **machine)))
+        return list(examine_host_networks(config, plugins, HostNetworks(cards, **machine), may_be_master=may_be_master))
 
     return examine
 
@@ -123,6 +123,12 @@ def test_a_configuration_without_conflicts_gives_no_finding(addresses: str, text
 
 def test_only_a_master_must_be_in_the_subnet_of_the_elastic_ip(found: Found) -> None:
     assert found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", p2p=", role: worker") == []
+
+
+def test_an_elected_worker_may_be_outside_the_subnet_of_the_elastic_ip_if_it_uses_the_vpn(found: Found) -> None:
+    assert found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", may_be_master=False) == []
+    [finding] = found("192.168.1.7/24", "kubevip: {eip: 10.9.9.9}", p2p=", vpn: {use: false}", may_be_master=False)
+    assert finding.code == "elastic-ip-outside"
 
 
 def test_no_network_conflict_is_reported_on_a_machine_without_kubernetes(found: Found) -> None:

@@ -16,6 +16,8 @@ from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
 _BALANCER = "agent/etc/k3s-agent-load-balancer.json"
+_KUBELET_KUBECONFIG = "agent/kubelet.kubeconfig"
+"""k3s writes this file once a server has given it the kubelet's certificate. Source: pkg/agent/config/config.go."""
 
 
 class TokenStore:
@@ -42,8 +44,8 @@ class TokenStore:
         if plan.role is Role.CLUSTER_INIT and plan.rejoin is None and before.server and given == before.given:
             plan = replace(plan, rejoin=before.server)  # an agent that has just started may see no peer yet
         launch = launch_of(plan)
-        if plan.role is Role.WORKER and plan.join and self._knows(launch, before, plan.join):
-            plan = replace(plan, join=replace(plan.join, server=before.server))
+        if plan.role is Role.WORKER and plan.join:
+            plan = replace(plan, join=replace(plan.join, server=self._workers_server(launch, before, plan.join)))
             launch = launch_of(plan)
         found = self._read(launch, "token") if launch.is_server else ""
         token = next_token(given, found, before)
@@ -53,6 +55,15 @@ class TokenStore:
             launch = launch_of(with_token(plan, token))
         server = plan.join.server if plan.join else plan.rejoin or ""
         return launch, TokenState(given, found, token, server)
+
+    def _workers_server(self, launch: Launch, before: TokenState, join: Join) -> str:
+        """Return the URL for a worker's k3s. One that has joined keeps its URL if it can: a change restarts it."""
+        if join.vpn_server:
+            has_joined = self._disk.path(f"{launch.data_directory}/{_KUBELET_KUBECONFIG}").exists()
+            if has_joined and before.server == join.server:
+                return before.server
+            join = replace(join, server=join.vpn_server)
+        return before.server if self._knows(launch, before, join) else join.server
 
     def _knows(self, launch: Launch, before: TokenState, join: Join) -> bool:
         """Return True if a worker's k3s was started with another server, and has learned of this one since.

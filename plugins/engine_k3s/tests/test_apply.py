@@ -152,3 +152,21 @@ async def test_a_worker_restarts_for_another_server_only_if_k3s_does_not_know_it
     restarted, supervisor = engine(tmp_path, source=source)
     await restarted.apply(plan_for("10.1.0.2"))
     assert supervisor.orders() == [f"{order} k3s-agent"]
+
+
+@pytest.mark.parametrize(
+    ("first", "has_joined", "order"),
+    [("192.168.1.110", True, "start"), ("192.168.1.110", False, "restart"), ("10.1.0.1", True, "start")],
+)
+async def test_a_worker_changes_from_the_elastic_ip_to_the_vpn_only_if_it_has_not_joined(
+    source: Path, tmp_path: Path, first: str, has_joined: bool, order: str
+) -> None:
+    plan = NodePlan(Role.WORKER, "a", Attachment(), join=Join(f"https://{first}:6443", SecretStr("the-token")))
+    release(source, OLD)
+    await engine(tmp_path, source=source)[0].apply(plan)
+    if has_joined:
+        Disk(HOME, tmp_path / "root").write(File(f"{DATA_DIRECTORY}/agent/kubelet.kubeconfig", ""))
+    restarted, supervisor = engine(tmp_path, source=source)
+    join = Join("https://192.168.1.110:6443", SecretStr("the-token"), vpn_server="https://10.1.0.1:6443")
+    await restarted.apply(NodePlan(Role.WORKER, "a", Attachment(), join=join))
+    assert supervisor.orders() == [f"{order} k3s-agent"]

@@ -67,6 +67,7 @@ class KubeadmEngine(Engine):
     """
 
     needs_storage_class = True
+    joins_through_vpn = True
 
     def __init__(
         self,

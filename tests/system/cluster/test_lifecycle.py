@@ -198,21 +198,21 @@ async def test_an_elastic_ip_works_with_an_api_server_on_another_port(lab: Lab) 
     pod = yaml.safe_load(master.machine.path("/var/lib/rancher/k3s/agent/pod-manifests/kubevip.yaml").read_text())
     assert {"name": "port", "value": "7443"} in pod["spec"]["containers"][0]["env"]
     await master.machine.run("ip", "address", "add", f"{EIP}/32", "dev", "eth0")
-    await until(agents, all_ready, FORMED, "a worker that joined through the elastic IP")
+    await until(agents, all_ready, FORMED, "a cluster behind the elastic IP")
     assert f"https://{EIP}:7443" in (await master.machine.run("kairos", "get-kubeconfig")).stdout
 
 
 @pytest.mark.thorough
 async def test_an_elastic_ip_change_takes_effect_when_the_agents_restart(lab: Lab) -> None:
     other, network = "192.168.77.201", Network.new(2)
-    agents = await started(lab, 2, network, yaml.safe_dump({"kubevip": {"eip": EIP}}))
+    agents = await started(lab, 2, network, yaml.safe_dump({"kubevip": {"eip": EIP}}), vpn={"create": False})
     master = await until_master_lacks_its_address(agents)
     await master.machine.run("ip", "address", "add", f"{EIP}/32", "dev", "eth0")
     await until(agents, all_ready, FORMED, "a cluster behind the first elastic IP")
     await master.machine.run("ip", "address", "delete", f"{EIP}/32", "dev", "eth0")
     for agent in agents:
         await agent.stop()
-        agent.configure(network.cloud_config() + yaml.safe_dump({"kubevip": {"eip": other}}))
+        agent.configure(network.cloud_config(vpn={"create": False}) + yaml.safe_dump({"kubevip": {"eip": other}}))
         await agent.start()
     assert await until_master_lacks_its_address(agents) is master
     await master.machine.run("ip", "address", "add", f"{other}/32", "dev", "eth0")
