@@ -19,7 +19,7 @@ COMMAND = re.compile(
 ONLY_SHOW = {
     *("kairos doctor", "kairos status", "kairos engine logs", "kairos plugins list", "kairos vpn peers", "journalctl"),
     *("kairos ledger get", "kairos create-config", "kairos generate-token", "kairos backup list", "ip address"),
-    *("ip route", "kairos cluster list"),
+    *("ip route", "kairos cluster list", "kairos operator show"),
     *("kubectl get", "kubectl describe", "kubectl version", "kairos volume list", "kairos logs", "kairos open"),
 }
 """Commands that print something and change nothing, so they cannot clear a finding."""

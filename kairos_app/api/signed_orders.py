@@ -26,6 +26,17 @@ class OrderShape:
     signed: str
 
 
+@shape(title="KeyDisagreement")
+class DisagreementShape:
+    """The machines that disagree with this node about the operator key. `message` names them, and the fix.
+
+    `masters` is null unless all live masters disagree. Then it is `no_key`, or `other_key` if they all have a key.
+    """
+
+    message: str
+    masters: str | None
+
+
 @shape(title="Orders")
 class OrdersShape:
     """The API response with the network id (hex), operator key and signed orders; null or empty if there is no key.
@@ -38,6 +49,7 @@ class OrdersShape:
     orders: list[OrderShape]
     former: list[str]
     inherited: list[OrderShape]
+    disagreement: DisagreementShape | None = None
 
 
 @shape(title="SignedOrders", extra="forbid")
@@ -153,15 +165,17 @@ async def _next_generation(call: Call) -> Response:
 
 async def _orders(call: Call) -> Response:
     book = call.control.order_book()
+    disagreement = {"disagreement": call.control.key_disagreement()}
+    lists: dict[str, list[Any]] = {"orders": [], "former": [], "inherited": []}
     if book is None:
-        return json_response({"network": None, "operator": None, "orders": [], "former": [], "inherited": []})
-    lists: dict[str, list[Any]] = {"orders": [], "former": list(map(str, book.former)), "inherited": []}
+        return json_response({"network": None, "operator": None, **lists, **disagreement})
+    lists["former"] = list(map(str, book.former))
     for each in book:
         row = {"kind": each.kind, "subject": each.subject, "serial": each.serial}
         lists["inherited" if book.is_inherited(each) else "orders"].append(
             row | {"signed": b64encode(each.raw).decode()}
         )
-    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists})
+    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists, **disagreement})
 
 
 async def _contact(call: Call) -> Response:

@@ -8,6 +8,7 @@ from typing import Any
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.arrivals import await_arrivals
+from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.errors import KairosError
 from kairos_core.model import Command, Finding, Remedy, Severity
 
@@ -44,14 +45,15 @@ def waiting_guest_port(client: ApiClient) -> int:
 def examine_operator_key(client: ApiClient) -> Iterator[Finding]:
     """Say what an operator key would add. Having none is a valid choice, so the status and the dashboard do not."""
     with suppress(KairosError):  # an agent of a version without orders
-        if client.get("orders")["operator"] is None:
+        orders = client.get("orders")
+        if orders["operator"] is None and not orders.get("disagreement"):  # otherwise the agent reports who has one
             yield Finding(
                 "operator key",
                 Severity.NOTE,
                 "this network has none, so anyone with its token has full control. A key adds backups of volumes, "
                 "a copy outside the cluster, upgrades, notifications, HTTPS, and the revocation of machines",
                 Remedy(
-                    'read "Add a key to a network that has none" in the manual, then run: ',
+                    f"follow {ADDING_A_KEY}, which begins with: ",
                     Command("kairos operator create"),
                 ),
                 code="no-operator-key",

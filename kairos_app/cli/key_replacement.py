@@ -30,6 +30,7 @@ from kairos_app.cli.renew_config import config_with_operator
 from kairos_app.cli.rotate import find_members, labels, plan_rotation, rotate
 from kairos_app.cli.signing import Signer, read_book
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
+from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.errors import ConfigError, ControlError, KairosError, PluginError
 from kairos_core.host.files import read_documents, read_text_file, write_whole
 from kairos_core.interfaces.loss import Exposure, KeyChange
@@ -153,7 +154,7 @@ def adopt_over_ssh(hosts: Sequence[str], api: str | None, options: Options) -> N
 def _new_key(summary: ConfigSummary) -> PeerId:
     """Return the key that the cluster of this file should trust. Raises ConfigError."""
     if summary.operator is None:
-        raise ConfigError("this network has no operator key to replace. To add one, see: kairos operator create --help")
+        raise ConfigError(f"this network has no operator key to replace. To add one, follow {ADDING_A_KEY}")
     key = successor_of(summary.operator) or next(iter(read_keys(with_former=False).values()), None)
     if key is None:
         raise ConfigError(_NOT_REPLACED)

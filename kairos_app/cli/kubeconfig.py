@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -98,7 +98,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     client = ApiClient(api)
     if not network_id:
         ClusterNotice.omit_warning()
-    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
+    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait, one_master=direct)
     is_local = f"server: {_LOCAL_SERVER}" in kubeconfig and not direct
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
@@ -140,9 +140,16 @@ def _issue_for_user(**options: Any) -> None:
 
 
 def fetch_kubeconfig(
-    client: ApiClient, *, direct: bool = False, network_id: str | None = None, wait: float | None = None
+    client: ApiClient,
+    *,
+    direct: bool = False,
+    network_id: str | None = None,
+    wait: float | None = None,
+    one_master: bool = False,
 ) -> str:
     """Return the admin kubeconfig from the agent. With `direct`, its server is never the local load balancer.
+
+    With `one_master` too, a master's address in the VPN replaces an elastic IP.
 
     Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
     ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
@@ -151,12 +158,13 @@ def fetch_kubeconfig(
     """
     from kairos_app.kubeconfig.rewrite import rebuild_kubeconfig
 
+    query = {name: "true" for name, is_on in (("direct", direct), ("master", one_master)) if is_on}
     progress = None if wait is None else Progress(wait)
     while True:
         try:
             if network_id:
                 checked_network(client, network_id)
-            return rebuild_kubeconfig(_fetch(client, {"direct": "true"} if direct else {}, progress))
+            return rebuild_kubeconfig(_fetch(client, query, progress))
         except (AgentError, NotFoundError) as error:
             is_permanent = isinstance(error, LeftError) or isinstance(error.__cause__, PermissionError)
             if progress is None and NOT_SHARED_YET in str(error):
@@ -186,10 +194,19 @@ def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | Non
     except NotFoundError:
         from kairos_app.cli.kubeconfig_grant import fetch_granted
 
+        if _is_bridge_in_contact(client.status()):  # it may have reached the machines a moment ago
+            client.catch_up()
+            with suppress(NotFoundError):
+                return client.text("kubeconfig", query=query)
         granted = fetch_granted(client, query, progress)
         if granted is None:
             raise
         return granted
+
+
+def _is_bridge_in_contact(status: Mapping[str, Any]) -> bool:
+    has_machine = any(each["alive"] and each["kind"] == "node" for each in status["machines"])
+    return has_machine and status["me"]["kind"] == "operator"
 
 
 def _named_files() -> list[Path]:

@@ -7,7 +7,10 @@ from collections.abc import Mapping
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.progress import Progress
-from kairos_app.cli.signing import Signer, read_book
+from kairos_app.cli.signing import Signer, read_orders
+from kairos_app.health.operator_keys import UNCONFIRMED, Difference
+from kairos_app.kubeconfig.errors import NOT_TRUSTED
+from kairos_core.errors import ControlError
 from kairos_core.trust.signed_orders import OPERATOR
 
 GRANT_DURATION = 24 * 3600
@@ -28,13 +31,18 @@ def fetch_granted(
     Return None if such an order would not help. Raises ControlError.
     """
     status = client.status()
-    book = read_book(client)
+    book, disagreement = read_orders(client)
     me = status["me"]
-    if book is None or me["kind"] != "operator" or not status["cluster_id"] or book.get(OPERATOR, me["peer"]):
+    if me["kind"] != "operator" or not status["cluster_id"]:
         return None
+    if disagreement.masters == Difference.OTHER_KEY:  # waiting would not help either
+        raise ControlError(f"{NOT_TRUSTED}: {disagreement.message}")
+    if book is None or disagreement.masters == Difference.NO_KEY or book.get(OPERATOR, me["peer"]):
+        return None  # a master without a key shares it with every bridge
     signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
     signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
-    signer.confirm_undisputed()
+    if all(each["code"] != UNCONFIRMED.code for each in status.get("findings", ())):  # or it would sign a former state
+        signer.confirm_undisputed()
     progress = progress or Progress(SEALING_TIMEOUT)
     while True:
         try:

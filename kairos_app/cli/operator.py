@@ -31,6 +31,7 @@ from kairos_app.cli.progress import yes_option
 from kairos_app.cli.rotate import CONFIRMATION_TIME, secret_no_wait_option, secret_timeout_option
 from kairos_app.cli.signing import read_book
 from kairos_app.cli.status_text import machine_names
+from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.trust.order_authors import AUTHOR, Author, author_of
@@ -69,6 +70,8 @@ def create(as_json: bool = False, *, replace: bool = False) -> None:
     print_result({"p2p": {"operator": str(key.peer_id)}}, f"p2p:\n  operator: {key.peer_id}", as_json=as_json)
     if replace:
         advise(NEXT_STEP.format(select=f" --cluster {name}" if (name := selected_name()) else ""))
+    else:
+        advise(f"To give this key to a running cluster, follow {ADDING_A_KEY}.")
 
 
 def _where_kept(file: Path | None) -> str:
@@ -115,8 +118,7 @@ def orders(api: str | None, as_json: bool = False) -> None:
     book = read_book(client)
     if book is None:
         raise ControlError(
-            "this network has no operator key, so there are no orders signed with such a key to list. See: kairos "
-            "operator create"
+            f"this network has no operator key, so there are no signed orders. To add one, follow {ADDING_A_KEY}"
         )
     listed = sorted((order for order in book if order.kind != AUTHOR), key=lambda order: (order.kind, order.subject))
     rows = [_order_row(order, author_of(order, book)) for order in listed]

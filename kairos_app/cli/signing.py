@@ -19,8 +19,9 @@ import click
 from kairos_app.api.client import ApiClient, Contact, NoAnswerError, NotFoundError
 from kairos_app.api.older_bridges import await_gossip, has_contact
 from kairos_app.cli.operator_key import VARIABLE, key_files, read_keys, successor_of
-from kairos_app.cli.output import say
+from kairos_app.cli.output import printable, say
 from kairos_app.control.refusals import NO_CONTACT, UNCONFIRMED
+from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError, ProtocolError
 from kairos_core.ledger.entry import unpack
@@ -46,19 +47,43 @@ _FORMER_KEY = (
 )
 
 
+@dataclass(frozen=True, slots=True)
+class KeyDisagreement:
+    """`message` names the machines with another operator key than an agent's, or with none. Empty if all agree."""
+
+    message: str = ""
+    masters: str | None = None  # a `Difference`, if no live master agrees
+
+
 def read_book(client: ApiClient) -> OrderBook | None:
     """Fetch and verify an agent's signed orders. Return None if its network has no operator key. Raises KairosError."""
+    return read_orders(client)[0]
+
+
+def read_orders(client: ApiClient) -> tuple[OrderBook | None, KeyDisagreement]:
+    """Like `read_book`, but also return which machines disagree with the agent about the key. Raises KairosError."""
     try:
         answer = client.get("orders")
     except NotFoundError:  # an agent of a version without orders
-        return None
+        return None, KeyDisagreement()
+    reported = answer.get("disagreement")  # older agents do not report it
+    disagreement = KeyDisagreement(reported["message"], reported["masters"]) if reported else KeyDisagreement()
     if answer["operator"] is None:
-        return None
+        return None, disagreement
     former = map(PeerId.parse, answer.get("former", ()))  # older agents do not report former keys
     book = OrderBook(PeerId.parse(answer["operator"]), bytes.fromhex(answer["network"]), former)
     for order in (*answer["orders"], *answer.get("inherited", ())):
         book.restore(b64decode(order["signed"]))
-    return book
+    return book, disagreement
+
+
+def _warn_once(message: str) -> None:
+    """Print a warning, unless the running command has printed it already."""
+    context = click.get_current_context(silent=True)
+    printed = context.meta.setdefault(f"{__name__}.warnings", set()) if context else set()
+    if message not in printed:
+        printed.add(message)
+        click.echo(f"Warning: {printable(message)}.", err=True)
 
 
 def this_author() -> Author:
@@ -86,10 +111,14 @@ class Signer:
         """Return a Signer, or None if the network has no operator key. `purpose` names the action in error messages.
 
         A bridge first fetches the cluster's present state. Without contact, the Signer can read, but not send.
-        Raises ControlError when the key is not on this machine.
+        Raises ControlError when the key is not on this machine, or if the masters have a key that the agent lacks.
         """
         contact = client.catch_up()
-        book = read_book(client)
+        book, disagreement = read_orders(client)
+        if book is None and disagreement.masters:  # they would ignore a request that is not signed
+            raise ControlError(f"cannot {purpose}: {disagreement.message}")
+        if disagreement.message:
+            _warn_once(disagreement.message)
         if book is None:
             return None
         keys = read_keys()
@@ -114,9 +143,8 @@ class Signer:
         signer = cls.find(client, purpose)
         if signer is None:
             raise ControlError(
-                f"an operator key is needed to {purpose}, and this network has none. Create one with `kairos "
-                "operator create`, add the lines that it prints to the cloud-config of each remaining machine, and "
-                "restart their agents."
+                f"an operator key is needed to {purpose}, and this network has none. To add one with `kairos operator "
+                f"create`, follow {ADDING_A_KEY}"
             )
         return signer
 

@@ -16,6 +16,7 @@ from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeSta
 from kairos_app.control.kubeconfig import admin_kubeconfig
 from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
+from kairos_app.control.operator_keys import describe_disagreement
 from kairos_app.control.order_service import SERVICE, OrderService
 from kairos_app.control.other_clusters import examine_other_clusters, machines_of_other_clusters
 from kairos_app.control.ping import ping
@@ -261,6 +262,9 @@ class AgentControl(Control):
     def order_book(self) -> OrderBook | None:
         return self._node.trust.book if self._node.trust else None
 
+    def key_disagreement(self) -> Mapping[str, Any] | None:
+        return describe_disagreement(self._node)
+
     def drafts(self) -> OrderPreview:
         return self._node.trust.drafts(self._reconciler) if self._node.trust else super().drafts()
 
@@ -388,6 +392,9 @@ class AgentControl(Control):
 
     def direct_kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, None)
+
+    def master_kubeconfig(self) -> str:
+        return admin_kubeconfig(self._node, None, prefers_vpn=True)
 
     def port_readiness(self) -> PortReadiness:
         return self.failover.readiness()

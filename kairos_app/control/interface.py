@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_app.health.summary import MachineState
 from kairos_core.agent.traffic import Traffic
 from kairos_core.cluster.machine_lookup import MachineNames
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["CORE_BUCKETS", "Control", "MachineStatus", "NodeStatus"]
 
-NO_KEY = "this network has no operator key, so it accepts no signed orders. To add one: kairos operator create"
+NO_KEY = f"this network has no operator key, so it accepts no signed orders. To add one, follow {ADDING_A_KEY}"
 
 CORE_BUCKETS = frozenset(
     {"claims", *(text for name, text in vars(buckets).items() if name.isupper() and isinstance(text, str))}
@@ -260,12 +261,20 @@ class Control(ABC):
         """Return a kubeconfig for other machines, which never points to a local load balancer. Raises ControlError."""
         return self.kubeconfig()
 
+    def master_kubeconfig(self) -> str:
+        """Like `direct_kubeconfig`, but a master's address in the VPN replaces an elastic IP. Raises ControlError."""
+        return self.direct_kubeconfig()
+
     def port_readiness(self) -> PortReadiness | None:
         """Return whether kubectl can reach Kubernetes through this node, or None if it has no load balancer."""
         return None
 
     def order_book(self) -> OrderBook | None:
         """Return the signed orders (administrator commands), or None if the network has no operator key."""
+        return None
+
+    def key_disagreement(self) -> Mapping[str, Any] | None:
+        """Describe the machines that disagree with this node about the operator key, or return None."""
         return None
 
     def drafts(self) -> OrderPreview:

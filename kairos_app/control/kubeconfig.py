@@ -1,13 +1,16 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
 from kairos_app.control.interface import NotGrantedError
+from kairos_app.control.operator_keys import compare_keys, examine_unsigned_change
 from kairos_app.control.other_clusters import examine_other_clusters
+from kairos_app.control.peer_paths import reaches_privately
 from kairos_app.control.refusals import NEEDS_ORDER
+from kairos_app.health.operator_keys import Difference
 from kairos_app.health.summary import as_warning
 from kairos_app.kubeconfig.api_servers import ranked_servers
-from kairos_app.kubeconfig.errors import NOT_SHARED_YET
+from kairos_app.kubeconfig.errors import NOT_SHARED_YET, NOT_TRUSTED
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
-from kairos_app.load_balancer.failover import Failover
+from kairos_app.load_balancer.failover import Failover, through_vpn
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import roles
 from kairos_core.cluster.fencing import DISPUTED, is_disputed
@@ -16,8 +19,11 @@ from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role
 
 
-def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
-    """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError."""
+def admin_kubeconfig(node: Node, failover: Failover | None, *, prefers_vpn: bool = False) -> str:
+    """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError.
+
+    With `prefers_vpn`, and for a bridge at another site, the masters' addresses in the VPN replace an elastic IP.
+    """
     actions = node.reconciler.actions
     view = node.reconciler.look()
     decision = actions.decision
@@ -34,23 +40,32 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     masters = roles.masters(view, decision)
     order = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
     text = node.reconciler.vault.open(decision.cluster_id, "kubeconfig", order)
-    if text is None and _needs_grant(node, view):
-        raise NotGrantedError(f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig")
+    if text is None and node.kind == "operator":
+        _require_right_to_kubeconfig(node, view, masters)
     if text is None:
         raise ControlError(_why_no_kubeconfig(node, view, order))
+    published = [server.endpoint for server in ranked_servers(view, decision)]
+    if prefers_vpn or (failover and node.kind == "operator" and not reaches_privately(node, masters)):
+        view = through_vpn(node, view)
     servers = ranked_servers(view, decision)
     local = failover.local_address(view, decision) if failover else None
     endpoint, port = (servers[0].endpoint, servers[0].port) if servers else (None, API_PORT)
     try:
         url = f"https://{local}" if local else server_address(endpoint, None, None, port)
         name = node.reconciler.spec.rules.network_id
-        return rewrite_kubeconfig(text, url, name, masters=[server.endpoint for server in servers])
+        return rewrite_kubeconfig(text, url, name, masters=published)
     except KairosError as error:
         raise ControlError(str(error)) from error
 
 
-def _needs_grant(node: Node, view: View) -> bool:
-    return view.mandate is not None and node.kind == "operator" and view.me not in view.mandate.operators
+def _require_right_to_kubeconfig(node: Node, view: View, masters: set[PeerId]) -> None:
+    """Raise ControlError if the masters will not share the kubeconfig with this bridge, however long it waits."""
+    comparison = compare_keys(node)
+    difference = comparison.shared_by(masters)
+    if difference is Difference.OTHER_KEY:
+        raise ControlError(f"{NOT_TRUSTED}: {comparison.describe_machines()}")
+    if difference is None and view.mandate is not None and view.me not in view.mandate.operators:
+        raise NotGrantedError(f"the kubeconfig of a bridge {NEEDS_ORDER} kairos get-kubeconfig")
 
 
 def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
@@ -61,6 +76,8 @@ def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
             f"this node {state}, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
             "master, or on a machine that runs: kairos bridge"
         )
+    if unsigned := examine_unsigned_change(node):
+        return as_warning(unsigned)
     ready = [report for report in view.reports.values() if report.engine == "ready"]
     if not ready:
         return "no master is ready yet, so there is no kubeconfig. Watch: kairos status"

@@ -8,8 +8,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from kairos_app.control.elastic_ip import examine_elastic_ip
 from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_app.control.machine_table import MachineTable
+from kairos_app.control.operator_keys import compare_keys, examine_unsigned_change
 from kairos_app.control.other_clusters import examine_other_clusters
 from kairos_app.control.peer_paths import find_paths
 from kairos_app.control.port_forwarding import find_forward
@@ -40,7 +42,7 @@ from kairos_core.host.damaged_files import damaged_files
 from kairos_core.host.lan_addresses import is_linked, lan_addresses, routed_versions
 from kairos_core.interfaces import Discovery, Network
 from kairos_core.interfaces.job import Activity, Job, Metric
-from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
+from kairos_core.model import Cause, Finding, FindingKind, PeerId, Role, Severity
 from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.registry.builtin_names import is_own
 from kairos_core.registry.providers import Kind
@@ -230,7 +232,7 @@ class NodeReport:
         view = self._reconciler.look()
         node = self._node
         quota = self._quota_warning()
-        around = examine_host_networks(node.config, node.plugins) if node.kind == "node" else ()
+        around = tuple(self._of_local_networks()) if node.kind == "node" else ()
         members = self._driver.gossip.membership.members.values()
         decision = self._reconciler.actions.decision
         round_trips = {member.peer: member.round_trip for member in members if member.round_trip is not None}
@@ -246,11 +248,20 @@ class NodeReport:
             among += (unreached,)
         if node.kind == "node" and node.job_host.vpn_subnet is None and node.job_host.me.is_in_vpn:
             among += (UNKNOWN_SUBNET,)
+        among += tuple(compare_keys(node).examine())
+        if unsigned := examine_unsigned_change(node):
+            among += (unsigned,)
         rotation = node.enrollment.examine() if node.enrollment else ()
         disks = self._of_disks(situation, self.measure_disks()) if node.kind == "node" else ()
         reports = problems_of_others(situation, node.job_host.cluster_entries(TOPIC))
         limits = (*([quota] if quota else ()), *node.leases.examine())
         return (*rotation, *among, *around, *disks, *self._of_damage(), *reports, *limits)
+
+    def _of_local_networks(self) -> Iterator[Finding]:
+        node = self._node
+        is_worker = self._reconciler.actions.role is Role.WORKER
+        yield from examine_host_networks(node.config, node.plugins, may_be_master=not is_worker)
+        yield from examine_elastic_ip(node)
 
     def _of_ip_versions(self, situation: Situation) -> Iterator[Finding]:
         """Name a missing IP version as the reason why machines do not answer."""

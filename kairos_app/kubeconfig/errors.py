@@ -7,6 +7,8 @@ from kairos_core.errors import ConfigError
 NOT_SHARED_YET = "no master has shared the kubeconfig with this node yet; try again in a few seconds"
 """An agent's answer just after it has reached the cluster. Commands wait when they get this text."""
 
+NOT_TRUSTED = "the masters share the kubeconfig only with a bridge that has their operator key"
+
 
 class UnusableFileError(ConfigError):
     """The file to merge into cannot be read, written or changed safely. Trying again will not help."""

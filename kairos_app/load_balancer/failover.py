@@ -15,7 +15,7 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Coroutine, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import IPv4Network, ip_address
 from typing import Any, TypeAlias
@@ -339,13 +339,25 @@ async def _answers(servers: Sequence[Address]) -> bool:
 def failover_of(node: Node) -> Failover:
     """Return the failover for an agent or a bridge. It does nothing until it runs."""
     return Failover(
-        lambda: (node.reconciler.view, node.reconciler.actions.decision),
+        partial(_look, node),
         closes_all=node.kind == "node",
         find_forward=partial(_find_forward, node),
         always_listens=node.kind == "operator",
         forward_problem=lambda: getattr(node.parts.peer_services.get(FORWARD_SERVICE), "client_problem", ""),
         is_searching=lambda: bool(node.reconciler.search_reason),
     )
+
+
+def _look(node: Node) -> tuple[View, Decision | None]:
+    """Return the cluster's state. The local port of a bridge never leads to an elastic IP, because a laptop moves."""
+    view = node.reconciler.view
+    return through_vpn(node, view) if node.kind == "operator" else view, node.reconciler.actions.decision
+
+
+def through_vpn(node: Node, view: View) -> View:
+    """Return the view with each master's address in the VPN in place of an elastic IP, if Kubernetes uses the VPN."""
+    servers = tuple(s.without_elastic_ip() if s.node_ip and _is_in_vpn(node, s.node_ip) else s for s in view.servers)
+    return view if servers == view.servers else replace(view, servers=servers)
 
 
 def _find_forward(node: Node, server: ApiServer) -> Forward | None:
@@ -355,11 +367,15 @@ def _find_forward(node: Node, server: ApiServer) -> Forward | None:
     has_tunnel = node.parts.networks and node.reconciler.attachments.error is None
     if node.kind != "operator" or has_tunnel or run_client is None:
         return None
-    is_leased = any(each.is_in_vpn and each.address == server.endpoint for each in node.job_host.members())
-    # The subnet also decides, because the entry with a master's lease may arrive after the one with its API server.
-    if not is_leased and not _is_in(server.endpoint, network_block(node.config).vpn_subnet):
+    if not _is_in_vpn(node, server.endpoint):
         return None
     return partial(run_client, node.job_host, Address(server.endpoint, server.port))
+
+
+def _is_in_vpn(node: Node, host: str) -> bool:
+    is_leased = any(each.is_in_vpn and each.address == host for each in node.job_host.members())
+    # The subnet also decides, because the entry with a master's lease may arrive after the one with its API server.
+    return is_leased or _is_in(host, network_block(node.config).vpn_subnet)
 
 
 def _is_in(host: str, subnet: IPv4Network | None) -> bool:

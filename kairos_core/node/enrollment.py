@@ -16,7 +16,8 @@ from kairos_core.node.ready import Level
 from kairos_core.node.replica import HOUSEKEEPING, INTRODUCTION, Replica
 from kairos_core.trust.enrollment import EnrollmentProtocol
 from kairos_core.trust.known_members import KnownMembers
-from kairos_core.trust.secret_rotation import PROOF, SecretRotation, decode_bundle
+from kairos_core.trust.proof import PROOF
+from kairos_core.trust.secret_rotation import SecretRotation, decode_bundle
 
 NOTIFIED = 8
 """Live peers that a node notifies after it switches secrets. The rest learn it from their next probe of this node."""

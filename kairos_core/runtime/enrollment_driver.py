@@ -14,7 +14,7 @@ from kairos_core.health.rotation_checks import examine_eras
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
 from kairos_core.host.threads import finish_in_thread
-from kairos_core.ledger.entry import pack, unpack
+from kairos_core.ledger.entry import Entry, pack, unpack
 from kairos_core.model import Finding
 from kairos_core.node.enrollment import Enrollment, TrustState
 from kairos_core.runtime.gossip_driver import GossipDriver
@@ -50,6 +50,10 @@ class EnrollmentDriver:
     def examine(self) -> tuple[Finding, ...]:
         """Return the findings about the network's secret and about machines pending approval."""
         return () if self._rotation.is_waiting else tuple(examine_eras(self._rotation, self._pending_machines()))
+
+    def has_other_key(self, introduction: Entry, *, is_alive: bool) -> bool:
+        """Return True if the author of a `peers` entry with a proof trusts another operator key."""
+        return self._rotation.has_other_key(introduction, is_alive=is_alive)
 
     def describe(self) -> Mapping[str, Any]:
         """Return the answer to `GET /api/v1/members`."""

@@ -17,7 +17,8 @@ from kairos_core.ledger.entry import Entry, pack
 from kairos_core.ledger.ledger import Ledger
 from kairos_core.model import PeerId
 from kairos_core.trust.enrollment import plain_name
-from kairos_core.trust.secret_rotation import PROOF, SecretRotation
+from kairos_core.trust.proof import PROOF
+from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.signed_orders import ROLE
 
 MAX_LISTED = 150

@@ -15,6 +15,7 @@ from kairos_core.errors import ProtocolError
 from kairos_core.ledger.entry import Entry, pack, unpack
 from kairos_core.model import PeerId
 from kairos_core.net.drops import Drop
+from kairos_core.trust.proof import PROOF, compute_proof
 from kairos_core.trust.secret_versions import (
     SecretHistory,
     has_inherited_secret,
@@ -23,8 +24,7 @@ from kairos_core.trust.secret_versions import (
 )
 from kairos_core.trust.signed_orders import ERA, REVOKE, OrderBook
 
-PROOF = "proof"
-"""The field of a `peers` entry by which its author shows that it has the current secret."""
+_MEMBERSHIP = "membership"
 
 
 class SecretRotation:
@@ -46,6 +46,7 @@ class SecretRotation:
         self.needs_approval = terms.approve
         self.keyring = keyring
         self._identities = identities
+        self._proof_keys = {keyring.secret(_MEMBERSHIP)}  # of each network secret that this process has had
         self._of_token = {secret_version_id(secret): secret for secret in terms.secrets}
 
     def update(self) -> bool:
@@ -59,6 +60,7 @@ class SecretRotation:
             self.keyring.switch(self._identities[0].secret("waiting", self.book.network))
         elif secrets:
             self.keyring.switch(b"".join(secrets[name] or b"" for name in self.eras))
+        self._proof_keys.add(self.keyring.current_secret(_MEMBERSHIP))
         return self.keyring.switches != before
 
     def _secrets(self) -> dict[str, bytes | None]:
@@ -77,8 +79,17 @@ class SecretRotation:
 
         The code also shows that the peer trusts the operator key `operator`, by default the key that this node trusts.
         """
-        subject = (operator or self.book.operator).public_key + peer.public_key
-        return hmac.digest(self.keyring.current_secret("membership"), subject, "sha256")[:16]
+        return compute_proof(self.keyring.current_secret(_MEMBERSHIP), operator or self.book.operator, peer)
+
+    def has_other_key(self, introduction: Entry, *, is_alive: bool) -> bool:
+        """Return True if the proof in a `peers` entry shows that its author trusts another operator key.
+
+        The proof of an offline member may instead be from a network secret that this node has never had.
+        """
+        expected = [compute_proof(key, self.book.operator, introduction.author) for key in self._proof_keys]
+        if introduction.content[PROOF] in expected:
+            return False
+        return is_alive or not self.eras or any(self.is_proven(introduction, key) for key in self.book.former)
 
     def is_proven(self, introduction: Entry | None, operator: PeerId | None = None) -> bool:
         """Return True if a `peers` entry proves that its author has the current secret."""

@@ -20,7 +20,8 @@ from kairos_core.ledger.entry import LEASE, pack, unpack
 from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import PeerId, Severity
 from kairos_core.trust.known_members import KnownMembers
-from kairos_core.trust.secret_rotation import PROOF, SecretRotation, decode_bundle
+from kairos_core.trust.proof import PROOF
+from kairos_core.trust.secret_rotation import SecretRotation, decode_bundle
 from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
 from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
 
@@ -277,3 +278,23 @@ def test_the_approvals_of_1999_machines_fit_and_many_more_are_reported_until_a_r
         assert (finding.code, finding.verdict) == ("too-many-approvals", severity)
     a.hear(a.signer.rotate([a.peer, *peers]))
     assert not list(examine_eras(a.rotation, ()))
+
+
+def test_a_proof_shows_another_operator_key_but_an_earlier_secret_does_not() -> None:
+    a, b = Machine("a"), Machine("b")
+
+    def has_other_key(reader: Machine, proof: bytes, *, is_alive: bool) -> bool:
+        entry = draft(b.peer, PEERS, str(b.peer), {PROOF: proof})
+        return reader.rotation.has_other_key(entry, is_alive=is_alive)
+
+    first = b.rotation.proof(b.peer)
+    assert has_other_key(a, b.rotation.proof(b.peer, a.peer), is_alive=False)
+    assert not has_other_key(a, first, is_alive=True)
+    orders = a.rotate(b)
+    assert not has_other_key(a, first, is_alive=True)
+    b.hear(orders)
+    assert has_other_key(a, b.rotation.proof(b.peer, a.peer), is_alive=True)
+
+    late = Machine("late")
+    late.hear([*orders, *a.rotate(b, late)])
+    assert not has_other_key(late, b.rotation.proof(b.peer), is_alive=False)  # it never had the secret in between

@@ -14,7 +14,8 @@ from kairos_core.ledger.entry import pack
 from kairos_core.ledger.ledger import Ledger, draft
 from kairos_core.model import Address, PeerId, Role
 from kairos_core.trust.enrollment import EnrollmentProtocol
-from kairos_core.trust.secret_rotation import PROOF, SecretRotation
+from kairos_core.trust.proof import PROOF
+from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.secret_versions import SecretVersionSigner
 from kairos_core.trust.signed_orders import REVOKE, OrderBook
 from kairos_testing.simulator.governed import OPERATOR_KEY, GovernedNode, give
