@@ -345,7 +345,9 @@ async def test_after_an_apply_and_a_hand_back_the_first_installer_commands_upgra
 
     async def install_server():
         own = {"INSTALL_K3S_EXEC": "server --cluster-cidr 10.244.0.0/16", "K3S_KUBECONFIG_MODE": "640"}
-        await run_installer(server, *flags_of(older, "k3s"), "--kubelet-arg=event-qps=6", **own)
+        # The test needs no pod, and the CoreDNS of a release that is built from source may not fit its k3s.
+        flags = dict.fromkeys([*flags_of(older, "k3s"), "--disable=coredns", "--kubelet-arg=event-qps=6"])
+        await run_installer(server, *flags, **own)
 
     async def install_agent():
         token = server.path(f"{DATA}/server/token").read_text().strip()
