@@ -24,9 +24,14 @@ _VALUES = {
 """The values that differ between two runs. The election decides which node has which role."""
 
 
+def read_samples(page):
+    """Return the command and the output of each sample of a page."""
+    return re.findall(r"^```text\n\$ (.*?)\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+
+
 def read_sample(page):
     """Return the command and the output of a page's only sample."""
-    [sample] = re.findall(r"^```text\n\$ (.*?)\n(.*?)^```", (ROOT / page).read_text(), re.DOTALL | re.MULTILINE)
+    [sample] = read_samples(page)
     return sample
 
 

@@ -10,11 +10,14 @@ from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.virtual import run
-from tests.samples import ROOT, matches, read_sample, require_sample
+from kairos_testing.virtual.programs import RESTIC
+from kairos_testing.volumes import add_fake_volume
+from tests.samples import ROOT, matches, read_samples
 
 IN_VIRTUAL_TIME = (
     "README.md",
     "docs/tutorial/first-application.md",
+    "docs/how-to/backup.md",
     "docs/how-to/upgrade.md",
     "docs/how-to/read-status.md",
     "docs/README.md",
@@ -28,18 +31,21 @@ IN_SYSTEM_TESTS = {
 }
 """The samples that need SSH, a server or real pods, and the tests that check them."""
 
+SHOP = "/var/lib/rancher/data/shop"
+"""The directory of the tutorial's volume."""
+
 NOTICED = 30.0
 """Seconds after which every machine knows of a change."""
 
 
 async def type_the_commands(lab, commands):
-    """Return the output for each page, from three machines that lose a worker for a while, and then their master."""
-    readme, tutorial, upgrade, status, troubleshooting, lost_master = commands
+    """Return the output for each sample, from three machines that lose a worker for a while, and then their master."""
+    readme, tutorial, volumes, backups, upgrade, status, troubleshooting, lost_master = commands
     k3s = FakeK3s()
     install_fake_k3s(lab.programs, version="v1.36.1+k3s1")
     laptop = Agent(await lab.add("laptop"))
     cluster = LabFleet(lab, laptop, Network.new(1, operator=True))
-    config = cluster.network.cloud_config(vpn={"create": False})  # virtual time has no VPN
+    config = cluster.network.cloud_config(vpn={"create": False}, volumes={"restic": RESTIC})  # virtual time has no VPN
     laptop.configure(config)
     laptop.machine.path(KEY_FILE).write_text(cluster.network.operator_key)
     await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
@@ -49,10 +55,16 @@ async def type_the_commands(lab, commands):
         await node.start()
         await until([node], lambda seen: seen[0]["me"]["engine"] == "ready", 300, "Kubernetes is ready")
         cluster.nodes.append(node)
-    master, _, worker = cluster.nodes
+    master, shop, worker = cluster.nodes
+    shop.machine.path(SHOP).mkdir(parents=True)
+    shop.machine.path(f"{SHOP}/visits").write_text("Fri Jan 15 08:00:00 UTC 2027\n" * 40)
+    master.machine.path("/run/tmp").mkdir(exist_ok=True)
+    await add_fake_volume(master.machine, "shop", shop.name, SHOP)
     await asyncio.sleep(NOTICED)
+    await cluster.kairos("volume", "backup", "shop")
     await cluster.kairos("backup", "create")
-    printed = [await cluster.kairos(*readme), await cluster.kairos(*tutorial)]
+    await asyncio.sleep(NOTICED)
+    printed = [await cluster.kairos(*command) for command in (readme, tutorial, volumes, backups)]
     release = k3s.release(f"{upgrade[2]}.3+k3s1", lab.directory / f"{upgrade[2]}.3+k3s1")
     printed.append(await cluster.kairos(*upgrade, f"--from={release}"))
 
@@ -69,10 +81,15 @@ async def type_the_commands(lab, commands):
 
 
 @pytest.mark.simulation
-def test_the_status_the_doctor_and_the_plans_print_what_the_manual_shows():
-    commands = [shlex.split(read_sample(page)[0])[1:] for page in IN_VIRTUAL_TIME]
-    for page, printed in zip(IN_VIRTUAL_TIME, run(type_the_commands, commands).result, strict=True):
-        require_sample(page, printed)
+def test_the_status_the_lists_the_doctor_and_the_plans_print_what_the_manual_shows():
+    samples = [(page, *sample) for page in IN_VIRTUAL_TIME for sample in read_samples(page)]
+    outputs = run(type_the_commands, [shlex.split(command)[1:] for _, command, _ in samples]).result
+    outdated = [
+        f"update the sample of `{command}` in {page}. The output is:\n{printed}"
+        for (page, command, shown), printed in zip(samples, outputs, strict=True)
+        if not matches(shown, printed)
+    ]
+    assert not outdated, "\n".join(outdated)
 
 
 def test_every_sample_has_a_test():
