@@ -1,4 +1,4 @@
-"""On rented servers without a firewall, the table "What the internet gets" in firewall.md is true.
+"""On rented servers without a firewall, the table "What the internet gets" in security.md is true.
 
 The sockets are read from the kernel, so a new one fails this test until the table has it.
 """
