@@ -3,7 +3,7 @@
 The second command succeeds, or is refused with advice and succeeds once the first operation has ended. The first one
 completes, or says why it has not. A step's fault strikes afterwards, so that it excuses no failure.
 
-The second command must warn of the first operation, as "Work in progress" in docs/how-to/read-status.md says.
+The second command must warn of the first operation, as "Work in progress" in docs/reference/cli.md says.
 """
 
 from __future__ import annotations
