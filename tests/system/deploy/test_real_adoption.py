@@ -358,7 +358,7 @@ async def test_after_an_apply_and_a_hand_back_the_first_installer_commands_upgra
     await install_agent()
     kubectl = await owners_kubectl(site, server, newer)
     await kubectl.until_ready(["server", "agent"], 300)
-    wanted = await flags_by_node(kubectl)
+    wanted = await eventually(lambda: flags_by_node(kubectl), 120)
 
     await run(site, "kairos deploy --adopt server agent --yes")
     site.file("change.yaml").write_text("k3s: {args: [--kubelet-arg=max-pods=200]}\n")
@@ -398,6 +398,8 @@ async def flags_by_node(kubectl):
     """Count the words in each Node's arguments. The versions of k3s split them at different equals signs."""
     found = {}
     for node in (await kubectl.get("nodes"))["items"]:
+        if "k3s.io/node-args" not in node["metadata"]["annotations"]:
+            raise LabError(f"k3s has not annotated the Node {node['metadata']['name']} yet")
         arguments = json.loads(node["metadata"]["annotations"]["k3s.io/node-args"])
         found[node["metadata"]["name"]] = Counter(word for each in arguments for word in each.split("="))
     return found
