@@ -67,7 +67,8 @@ class ReleaseChooser:
     ) -> None:
         self._upgrader = upgrader
         self._settings = settings = settings or InstallSettings()
-        self._is_named = bool(place)
+        self.is_named = bool(place)
+        """Whether the command has named the place of the files."""
         for_releases, for_channels = upgrader.mirror_variables
         self.mirror = _without_secrets(place or mirror or os.environ.get(for_releases) or settings.url)
         """The directory or URL that replaces the engine's own server, or ""."""
@@ -83,7 +84,7 @@ class ReleaseChooser:
         """
         if wish:
             return self._resolve(wish)
-        if self._is_named:
+        if self.is_named:
             return self._release_of_place()
         if versions := [each for each in (*known, self._settings.version) if each]:
             return Choice(max(versions, key=release_order))
@@ -106,7 +107,7 @@ class ReleaseChooser:
         path = local_path(self.mirror) if self.mirror else None
         if path is None:
             return None
-        if not self._is_named and (self._channel_url or not path.is_dir()):  # the mirror may be on the machines
+        if not self.is_named and (self._channel_url or not path.is_dir()):  # the mirror may be on the machines
             return None
         versions = sorted(self._directory(path).versions(self._upgrader), key=release_order)
         if matching := [each for each in versions if each.startswith(f"{minor}.")]:

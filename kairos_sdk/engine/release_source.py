@@ -100,6 +100,14 @@ class ReleaseSource:
         directory = self.directory
         return directory is not None and any(directory.find(each.path, architecture) for each in forms_of(file))
 
+    def check_offers(self, upgrader: Upgrader, version: str, architecture: str) -> None:
+        """Raise OperationError unless the source answers, and has a release. This downloads only its checksums."""
+        file = next(each for each in upgrader.release_files(version, architecture) if not each.is_images)
+        if not self.directory:
+            self.checksums(file, architecture)
+        elif not self.has(file, architecture):
+            raise OperationError(f"{self._place} has no {file.path} for {architecture}")
+
     def offered(self, file: ReleaseFile, architecture: str) -> ReleaseFile:
         """Return a file as the source has it: an archive of images may be compressed in another way."""
         if self.directory:

@@ -61,6 +61,7 @@ def run(monkeypatch):
         client = SimpleNamespace(
             outside=outside,
             masters=[],
+            names={},
             backups=lambda claim: [],
             listing=lambda *_, **__: {"volumes": []},
             orders=lambda purpose: lambda *order: sent.append(order),

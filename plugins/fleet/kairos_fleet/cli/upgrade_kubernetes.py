@@ -13,9 +13,14 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_core import Upgrader, keep_old_names, load_engine
 from kairos_fleet.client.install_settings import releases_for
-from kairos_fleet.client.kubernetes_release import ReleaseSource
 from kairos_fleet.client.release_images import ImageNeeds, with_further_images
-from kairos_fleet.client.release_upload import architectures_of, describe_release, get_release, upload_release
+from kairos_fleet.client.release_upload import (
+    architectures_of,
+    describe_release,
+    get_release,
+    open_source,
+    upload_release,
+)
 from kairos_fleet.client.rollout_waiting import RolloutCommand
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.definition.kubernetes_target import (
@@ -68,8 +73,8 @@ def kubernetes(
         click.echo(f"{needs.explain()}.", err=True)
     current = (Definition.from_json(client.definition) or Definition()).kubernetes
     with download_directory(f"{upgrader.engine} {version}") as downloads:
-        source = ReleaseSource(releases.place, downloads)
         architectures = architectures_of(machines)
+        source = open_source(releases, upgrader, version, architectures, downloads)
         try:
             target, files = get_release(source, upgrader, version, architectures, images=images)
         except OperationError as error:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.cli.output import printable
 from kairos_core import PeerId, Upgrader, load_engine
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.install_settings import releases_for
@@ -22,6 +24,8 @@ from kairos_fleet.definition.kubernetes_target import (
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.engine.release_choice import ReleaseChooser
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.text import format_size
 
@@ -38,14 +42,35 @@ def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Ta
     if upgrader is None:
         raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
     with download_directory(f"{wanted.engine} {wanted.version}") as downloads:
-        source = ReleaseSource(releases_for(client, upgrader, wanted.version, place).place, downloads)
+        releases = releases_for(client, upgrader, wanted.version, place)
         version = upgrader.release_name(wanted.version)
         architectures = architectures_of([each for each in client.machines() if each.is_alive])
+        source = open_source(releases, upgrader, version, architectures, downloads)
         target, files = get_release(source, upgrader, version, architectures, images=False)
         for line in describe_release((), version, files):
             click.echo(line, err=True)
         upload_release(client.api, files)
     return target
+
+
+def open_source(
+    releases: ReleaseChooser, upgrader: Upgrader, version: str, architectures: Sequence[str], downloads: Path
+) -> ReleaseSource:
+    """Return the source of a version. Raises KairosError.
+
+    The cluster's mirror may have only its first release, or be reachable only from its machines. Then this warns, and
+    returns the engine's server.
+    """
+    if releases.is_named or not releases.mirror:
+        return ReleaseSource(releases.place, downloads)
+    try:
+        source = ReleaseSource(releases.mirror, downloads)
+        for architecture in architectures:
+            source.check_offers(upgrader, version, architecture)
+    except OperationError as error:
+        click.echo(f"Warning: using {upgrader.url} instead of the cluster's mirror: {printable(error)}", err=True)
+        return ReleaseSource(upgrader.url, downloads)
+    return source
 
 
 def get_release(
