@@ -2,8 +2,8 @@
 
     {"newest": signed record}
     a master adds: "interval" (if it takes backups), "error", "copy_error", "fetching" (until it has taken over the
-    backups of former masters), and the list of `KnownMasters`: "earlier" (former masters) and "until" (their last valid
-    serials)
+    backups of former masters), "oldest" (the Unix time of its oldest backup), and the list of `KnownMasters`: "earlier"
+    (former masters) and "until" (their last valid serials)
 
 The whole catalogue is not in the ledger: `Backups.listing` asks the announcing machines for it.
 """

@@ -66,6 +66,7 @@ class Holdings:
         if seen.cluster is not None and seen.is_master(me) and self.master_report:
             entry |= {**self.master_report, "earlier": self.masters.earlier(seen.cluster)}
             entry |= {"until": limits} if (limits := self.masters.limits()) else {}
+            entry |= {"oldest": min(times)} if (times := [each.time for each in self.catalogue.records()]) else {}
         publish_entry(self.host, TOPIC, entry or None)
 
     async def follow(self) -> None:

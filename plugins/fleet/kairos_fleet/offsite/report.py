@@ -356,13 +356,24 @@ def read_state(backups: Backups, expected: Sequence[ExpectedCopy] | None = None)
 
 
 def offsite_findings(backups: Backups, expected: Sequence[ExpectedCopy] | None = None) -> list[Finding]:
-    """Return the findings about the outside copy. Without one, a master notes that all backups are at one site."""
+    """Return the findings about the outside copy. Without one, note that all backups are at one site."""
     host = backups.host
     state = read_state(backups, expected)
     if state.reports or state.abandoned:
         return list(state.findings())
-    if not (backups.settings.enable and backups.announcements.is_master(host.me.peer)) or has_mirror(host):
+    if has_mirror(host):
         return []
-    is_established = any(state.now - each.time > FIRST_NOTE for each in backups.catalogue.records())
+    is_established = any(state.now - each > FIRST_NOTE for each in _times_of_backups(backups))
     sites = {each.site for each in host.cluster_members() if each.role is not Role.NONE}
     return [NO_COPY] if is_established and len(sites) < 2 else []
+
+
+def _times_of_backups(backups: Backups) -> list[int]:
+    """Return those that a master has, or on a bridge the oldest of each master. A worker gives no advice."""
+    announcements = backups.announcements
+    if backups.host.is_bridge:
+        times = (entry.get("oldest") for entry in announcements.of_masters.values() if entry.get("interval"))
+        return [each for each in times if isinstance(each, int)]
+    if backups.settings.enable and announcements.is_master(backups.host.me.peer):
+        return [each.time for each in backups.catalogue.records()]
+    return []
