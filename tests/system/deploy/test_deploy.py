@@ -179,7 +179,7 @@ async def test_deploy_changes_nothing_if_machines_do_not_meet_the_requirements(s
         "no-sudo": "sudo is not installed",
         "full": "/opt has 20 MB free",
         "has-k3s": "k3s-uninstall.sh",
-        "foreign": "/etc/kairos/old.yaml has the token of another network",
+        "foreign": "it is in a cluster already, whose file it has in /etc/kairos/old.yaml",
         "riscv": "Linux on riscv64",
         "noisy": r"\x1b]0;title\x07\x1b[2J",
         "sudo-password": "sudo needs a password",
