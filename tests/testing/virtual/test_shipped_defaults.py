@@ -96,7 +96,7 @@ async def lose_a_worker_in_its_turn(lab):
     worker = fleet.nodes[1]
     laptop = fleet.laptop.machine
     command = await laptop.start("kairos", "restart", "worker", "--engine", "--yes", env=fleet.environment)
-    await until([worker], lambda _: "worker: applying" in command.last_lines(), 30, "the worker's turn")
+    await until([worker], lambda _: "worker: restarting" in command.last_lines(), 30, "the worker's turn")
     await worker.machine.power_off()
     await lab.pass_time(33 * MINUTE, jump=3 * MINUTE)
     assert command.is_running, command.last_lines()
