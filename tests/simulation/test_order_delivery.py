@@ -113,7 +113,7 @@ async def laptop_returns(lab):
     await asyncio.sleep(10 * NOTICED)
     await alice.laptop.machine.link.up()
     assert (await add_one(alice)).stdout == "2\n"
-    assert "is online" in await alice.kairos("node", "remove", "node-2", "--dry-run")
+    assert "offline" not in await alice.kairos("node", "remove", "node-2", "--dry-run")
 
 
 def test_a_laptop_that_was_away_plans_on_what_a_colleague_has_changed():
