@@ -138,7 +138,7 @@ async def test_a_broken_upgrade_is_rolled_back_automatically_only_for_a_patch_ve
         assert "The machine has gone back" in output
         await until_running(agents, OLD)
 
-        assert "the backup from before: kairos rollout undo" in await upgrade(laptop, MINOR, code=1)
+        assert "lose later changes: kairos rollout undo" in await upgrade(laptop, MINOR, code=1)
         assert MINOR in (await master.machine.run("/usr/local/bin/k3s", "--version")).stdout
         assert set(starts(worker)) == {OLD}
 
