@@ -42,8 +42,8 @@ WINDOW = 600.0
 """Seconds to measure. Watches are renewed every 300 s, and several checks run every 600 s. A shorter time would count
 those either too often or not at all."""
 
-SETTLE = 30.0
-"""Seconds before the measurement, in which the backups are copied and the agents release their startup memory."""
+SETTLE = 90.0
+"""Seconds before the measurement, in which the agents copy the backups, release memory and save the list of members."""
 
 CLUSTER_SIZE = 3
 METERED = {"metered": True}
