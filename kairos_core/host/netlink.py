@@ -58,6 +58,9 @@ Ip: TypeAlias = IPv4Address | IPv6Address
 PROTOCOL = 75
 """Marks the routes and rules that Kairos owns (`ip route show proto 75`). No other known software uses this number."""
 
+SERVICE_PROTOCOL = 77
+"""Marks the routes that let a machine without a default route reach Services. They lead to no real network."""
+
 # Sources: linux/netlink.h, rtnetlink.h, if.h, if_addr.h and fib_rules.h.
 MAIN_TABLE = 254
 LOCAL_TABLE = 255

@@ -41,7 +41,7 @@ def read_lan(tunnel: str) -> Lan:
         for route in netlink.routes()
         if route.kind == netlink.UNICAST and route.gateway is None
         if route.destination.prefixlen >= SHORTEST_PREFIX[route.destination.version]  # not another VPN's 0.0.0.0/1
-        if route.interface not in ("lo", tunnel)
+        if route.interface not in ("lo", tunnel) and route.protocol != netlink.SERVICE_PROTOCOL
     }
     smallest_mtu = min((mtu for _, mtu in found), default=1500)
     return Lan(tuple(hosts), smallest_mtu, tuple(sorted(networks, key=str)), versions=routed_versions())

@@ -15,7 +15,7 @@ from kairos_core import EngineState, Finding, Job, JobHost, Register, Severity, 
 from kairos_core.host.lan_addresses import LanAddress, lan_addresses
 from kairos_core.model import FindingKind
 
-PROTOCOL = 77
+PROTOCOL = netlink.SERVICE_PROTOCOL
 """Marks our routes: `ip route show proto 77`."""
 
 METRIC = 1 << 30

@@ -7,6 +7,7 @@ import shutil
 
 import pytest
 
+from kairos_sdk.overlay.lan import read_lan
 from kairos_testing.agents import CONFIG, Agent, Network, agree, install_engine, launch, until
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, Machine
@@ -156,6 +157,8 @@ async def test_the_agent_makes_services_reachable_while_there_is_no_default_rout
     await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", STEP, "it serves")
     await eventually(lambda: machine.run("ping", "-c1", "-w3", "10.43.0.1"), STEP)
     assert "route" not in (await machine.run("kairos", "status")).stdout
+    lan = await machine.call(lambda: read_lan("kairos0"))  # the VPN does not route pods whose range overlaps a LAN
+    assert [each for each in lan.networks if str(each).startswith(("10.42.", "10.43."))] == []
 
     # The new address wakes the agent at once, as one from DHCP would.
     await ip(machine, f"route add default via {other.ipv4}\naddress add 192.0.2.7/24 dev eth0")
