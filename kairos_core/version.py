@@ -4,7 +4,7 @@ import os
 
 __all__ = ["__version__", "commit"]
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 _PACKAGE = os.path.dirname(os.path.abspath(__file__))
 
