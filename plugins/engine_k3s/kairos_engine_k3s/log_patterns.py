@@ -25,6 +25,7 @@ _NOISE = re.compile(
             r"^Unable to (remove old endpoints|perform initial Kubernetes service)|, requeuing$",
             r"^apiserver was unable to write a |^timeout or abort while handling|^Error proxying data",
             r"^Unable to authenticate the request",
+            r"^Error encountered while importing .*/\.cache\.json: ",  # an older k3s takes the cache for an archive
         )
     )
 )

@@ -117,6 +117,7 @@ def test_a_separate_error_field_is_appended_to_the_message() -> None:
         _line("error", "Sending HTTP/1.1 503 response to 127.0.0.1:41000: runtime core not ready"),
         _line("error", "Failed to set sysctl: open /proc/sys/net/netfilter/nf_conntrack_max: permission denied"),
         _line("error", "Remotedialer proxy error; reconnecting...") + ' error="websocket: close 1006"',
+        _line("error", "Error encountered while importing /data/agent/images/.cache.json: unhandled file type"),
         'E1120 15:33:52.123456    1234 reflector.go:1] "Failed to watch" err="apiserver not ready" type="*v1.Pod"',
         'E1120 15:33:52.123456    1234 controller.go:1] "Failed to ensure lease exists, will retry" err="not ready"',
         'E1120 15:33:52.123456    1234 eviction_manager.go:1] "Eviction manager: failed to get summary stats" err="x"',
@@ -176,3 +177,10 @@ def test_a_database_with_another_cluster_is_not_blamed_on_a_rotation() -> None:
     line = 'level=fatal msg="starting kubernetes: bootstrap data already found and encrypted with different token"'
     assert "empty the database" in DATABASE_JOURNAL.last_complaint(line).message
     assert "was it rotated?" in JOURNAL.last_complaint(line).message
+
+
+def test_an_archive_that_cannot_be_imported_is_reported() -> None:
+    line = _line("error", "Error encountered while importing /data/agent/images/shop.tar: unexpected EOF")
+    complaint = JOURNAL.last_complaint(f"{START}\n{line}")
+    assert complaint
+    assert "shop.tar: unexpected EOF" in complaint.message
