@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kairos_core import EngineError
-from kairos_engine_k3s.launch import IMPORT_CACHE
+from kairos_engine_k3s.launch import IMPORT_CACHE, IMPORTS
 from kairos_engine_k3s.release import Assets, parse_sums
 from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.release_directory import IMAGE_PREFIX, ReleaseDirectory
@@ -85,7 +85,7 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
 
     An archive of the same name that the administrator put there is kept. Raises EngineError.
     """
-    directory = f"{data_directory}/agent/images"
+    directory = f"{data_directory}/{IMPORTS}"
     first = f"{directory}/{archive.name}"
     ours = disk.state().images
     path = disk.path(first)
@@ -108,7 +108,7 @@ def copy_further_images(
     archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event
 ) -> None:
     """Copy one of `further_images_in` to the k3s import directory, unless it is there. Raises EngineError."""
-    path = disk.path(f"{data_directory}/agent/images/kairos-{archive.name}")
+    path = disk.path(f"{data_directory}/{IMPORTS}/kairos-{archive.name}")
     with _import_errors(archive, path):
         if current_copy(archive, path) is None:
             copy_verified(archive, draft_path(path), assets, stopped)
@@ -134,6 +134,14 @@ def enable_import_cache(data_directory: str, disk: Disk) -> None:
     """
     with contextlib.suppress(OSError):  # without the file, k3s only starts more slowly
         disk.path(f"{data_directory}/{IMPORT_CACHE}").touch(0o600, exist_ok=False)
+
+
+def has_archives(data_directory: str, disk: Disk) -> bool:
+    """Return True if k3s has files from which it imports images, or if that is unknown."""
+    try:
+        return any(not name.startswith(".") for name in os.listdir(disk.path(f"{data_directory}/{IMPORTS}")))
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError)
 
 
 def _expected(file: Path, assets: Assets) -> str | None:

@@ -22,7 +22,7 @@ from kairos_engine_k3s.binary import (
     put_program,
     remove_partial_downloads,
 )
-from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, VERSION_SETTING
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, VERSION_SETTING
 from kairos_engine_k3s.release import (
     CHANNELS,
     RELEASES,
@@ -140,7 +140,7 @@ class Installer:
 
         disk = self._disk
         source = self._install.source
-        has_upgrade_images = await finish_in_thread(self.upgrader.provide_images, f"{data_directory}/agent/images")
+        has_upgrade_images = await finish_in_thread(self.upgrader.provide_images, f"{data_directory}/{IMPORTS}")
         own = await asyncio.to_thread(airgap.images_in, source, self._assets)
         further = await asyncio.to_thread(airgap.further_images_in, source, self._assets)
         for archive in filter(None, (own, *further)):

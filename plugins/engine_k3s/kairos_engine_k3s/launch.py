@@ -52,7 +52,9 @@ from kairos_sdk.service.installed_files import Disk
 
 AGENT_TOKEN = "K3S_AGENT_TOKEN"  # noqa: S105 - the name of a variable
 DATA_DIRECTORY = "/var/lib/rancher/k3s"
-IMPORT_CACHE = "agent/images/.cache.json"
+IMPORTS = "agent/images"
+"""The subdirectory of the data directory from which k3s imports archives of images."""
+IMPORT_CACHE = f"{IMPORTS}/.cache.json"
 """The file in the data directory in which k3s lists the archives of images that it has imported."""
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 _INITIALISES = "--cluster-init"

@@ -14,7 +14,7 @@ from kairos_core import EngineError, ReleaseFile
 from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_engine_k3s.airgap import further_images_in, images_in, program_in
 from kairos_engine_k3s.binary import find_program, program_version
-from kairos_engine_k3s.launch import VERSION_SETTING
+from kairos_engine_k3s.launch import IMPORTS, VERSION_SETTING
 from kairos_engine_k3s.release import (
     CHANNELS,
     FIRST_BUILD,
@@ -49,7 +49,7 @@ class K3sUpgrader(BinaryUpgrader):
     programs = ("k3s",)
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
-    import_directory = "agent/images"
+    import_directory = IMPORTS
 
     def __init__(
         self,

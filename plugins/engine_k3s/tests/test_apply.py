@@ -91,6 +91,18 @@ async def test_container_images_are_installed_before_k3s_starts(source: Path, tm
     assert left == set()
 
 
+async def test_deleting_unused_images_is_advised_only_without_archives(source: Path, tmp_path: Path) -> None:
+    release(source, NEW)
+    k3s, _ = engine(tmp_path, source=source)
+    await k3s.apply(PLAN)
+    assert k3s.image_cleanup().endswith("k3s crictl rmi --prune")
+    (source / "k3s-airgap-images-amd64.tar.zst").write_bytes(b"images")
+    await k3s.apply(PLAN)
+    assert k3s.image_cleanup() == ""
+    Disk(HOME, tmp_path / "root").remove(IMAGES)  # only the cache is left
+    assert k3s.image_cleanup().endswith("k3s crictl rmi --prune")
+
+
 async def test_removing_the_engine_restores_the_k3s_binary_that_kairos_replaced(source: Path, tmp_path: Path) -> None:
     theirs = Disk(HOME, tmp_path / "root").path(PROGRAM)
     theirs.parent.mkdir(parents=True)
