@@ -3,7 +3,7 @@
 Source: k3s-killall.sh and k3s-uninstall.sh, which k3s' install.sh writes.
 
 Kept: /etc/rancher/node, the password under which the cluster knows this node's name; the binary (unless we
-installed it), and whatever is outside of k3s' own directories.
+installed it), the user's archives of images, and whatever is outside of k3s' own directories.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE
+from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE, IMPORTS
 from kairos_sdk.engine.foreign import find_neighbor
 from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
@@ -32,6 +32,8 @@ DATA = ("agent", "server.until-*", "server.previous", "server.previous.until-*",
 """The subdirectories of k3s' data directory that are deleted, including the copies of `server` that Kairos has made.
 
 `storage`, with the pods' local volumes, is kept."""
+OWN_ARCHIVES = ("kairos-*", ".*.new")
+"""Kairos' copies among the archives of images, and the incomplete ones. The user's may be the site's only copies."""
 OWN_DISKS = (
     *("agent", "agent/containerd", "agent/containerd/io.containerd.*", "agent/kubelet"),
     *("server", "server*/cred", "server*/db", "server*/db/etcd", "server*/tls"),  # a restore renames `server`
@@ -58,7 +60,10 @@ async def tear_down(root: Path, data_directory: str) -> None:
         if has_unpacked(data):
             await _remove_pods(root, data)
     finally:
-        await delete_data(_without_links(_matches(data, DATA)), own_disks=_matches(data, OWN_DISKS))
+        await delete_data(_kubernetes_data(data), own_disks=_matches(data, OWN_DISKS))
+    await delete_data(_matches(data / IMPORTS, OWN_ARCHIVES))
+    remove_if_empty(data / IMPORTS)
+    remove_if_empty(data / "agent")
     # The binaries go last: they tell the next attempt that the kubelet's directory is that of k3s.
     for unpacked in _without_links([data / "data"]):
         if data_directory == DATA_DIRECTORY:
@@ -75,6 +80,15 @@ def has_unpacked(data: Path) -> bool:
     Without this check, directories of another kubelet on the machine would be deleted.
     """
     return (data / "data").is_dir()
+
+
+def _kubernetes_data(data: Path) -> Iterator[Path]:
+    """Yield what DATA names, without the directory of the archives."""
+    for directory in _without_links(_matches(data, DATA)):
+        if directory == data / "agent":
+            yield from sorted(set(directory.glob("*")) - {data / IMPORTS})
+        else:
+            yield directory
 
 
 async def _remove_pods(root: Path, data: Path) -> None:

@@ -37,6 +37,19 @@ async def test_the_cache_of_imports_goes_even_from_a_disk_that_is_kept(root: Pat
     assert [path.name for path in (root / "nas").iterdir()] == ["mine.tar"]
 
 
+async def test_only_the_users_archives_of_images_stay(root: Path) -> None:
+    agent = root / DATA / "agent"
+    (agent / "images").mkdir()
+    ours = ("kairos-image-shop.tar", "kairos-upgrade-v1-images.tar.zst", ".kairos-image-a.tar.new", ".cache.json")
+    for name in ("client-kubelet.key", ".hidden", *(f"images/{each}" for each in (*ours, "mine.tar"))):
+        (agent / name).write_text("content")
+    await tear_down(root, f"/{DATA}")
+    assert sorted(agent.rglob("*")) == [agent / "images", agent / "images/mine.tar"]
+    (agent / "images/mine.tar").unlink()
+    await tear_down(root, f"/{DATA}")
+    assert not agent.exists()
+
+
 async def test_teardown_is_idempotent(root: Path) -> None:
     await tear_down(root, f"/{DATA}")
     await tear_down(root, f"/{DATA}")
