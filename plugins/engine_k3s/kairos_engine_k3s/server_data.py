@@ -1,0 +1,59 @@
+"""Guards a server's data: notices its loss, and sets it aside when the machine becomes a worker. Calls block."""
+
+from __future__ import annotations
+
+import logging
+
+from kairos_core import EngineError, NodePlan
+from kairos_engine_k3s.launch import ADOPTION_BACKUP, HAS_DATA, Launch, token_of
+from kairos_engine_k3s.token_store import TokenStore
+from kairos_sdk.engine.data_mounts import require_unmoved
+from kairos_sdk.service.arguments import argument_value
+from kairos_sdk.service.definition import File
+from kairos_sdk.service.installed_files import Disk
+
+_log = logging.getLogger(__name__)
+
+
+def retire_server(disk: Disk, data_directory: str) -> None:
+    """Move the k3s server data aside when this machine changes from a k3s server to a k3s agent.
+
+    Otherwise k3s would start with outdated certificates and etcd data if the machine became a server again.
+    """
+    if kubeconfig := disk.state().kubeconfig:  # an administrator's
+        disk.remove(kubeconfig)
+    retired = disk.retire(f"{data_directory}/server")
+    if retired is not None:
+        _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
+
+
+def retire_adoption_backups(disk: Disk, data_directory: str) -> None:
+    """Set these aside on a worker, so that their keys get encrypted. They also outlast a removal of k3s."""
+    for backup in sorted(disk.path(data_directory).glob(f"{ADOPTION_BACKUP}*")):
+        if backup.is_dir() and ".until-" not in backup.name:
+            disk.retire(f"{data_directory}/{backup.name}")
+
+
+def check_data(disk: Disk, plan: NodePlan, launch: Launch, tokens: TokenStore) -> None:
+    """Refuse to start a first master that lost its data, because k3s would create a new, empty cluster."""
+    if launch.is_server and not launch.has_external_database:
+        require_unmoved(disk, launch.data_directory, "server/db")
+    server = disk.path(f"{launch.data_directory}/server")
+    begins = launch.is_server and plan.join is None and not launch.has_external_database
+    is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
+    before = tokens.saved()  # stored outside k3s' directory, so it survives its loss
+    has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
+    if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
+        raise EngineError(
+            f"a cluster was created on this machine, but its data in {server}/db is gone, so k3s would create "
+            "a new one. Mount its disk, or start another master. To lose the changes since the last backup, run: "
+            "kairos restore"
+        )
+    if not (server / "db").exists():  # this start is meant to create or copy the data
+        disk.remove(HAS_DATA)
+
+
+def note_data(disk: Disk, launch: Launch) -> None:
+    """Record that this server has a datastore, so that its service does not start without it."""
+    if not disk.path(HAS_DATA).exists() and disk.path(f"{launch.data_directory}/server/db").exists():
+        disk.write(File(HAS_DATA, ""))
