@@ -9,10 +9,10 @@ from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import add_fake_volume
 from tests.samples import ROOT, matches, read_samples
+from tests.virtual_runs import run
 
 IN_VIRTUAL_TIME = (
     "README.md",

@@ -18,8 +18,8 @@ from kairos_app.builtin.forward.remote import ServicePort, parse_remote
 from kairos_core import Address, ClusterInfo, Member, PeerId, SecretStr, Stream, TransportError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s.in_process import api_server
 from kairos_testing.peer_services import check_peer_service
+from tests.kubernetes.without_tls import api_server
 
 LAPTOP, MASTER, SPARE, WORKER = (
     Member(PeerId(bytes([number]) * 32), name, "kairos", node=name)

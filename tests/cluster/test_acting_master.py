@@ -18,10 +18,10 @@ from kairos_testing.lifecycle.stateless_pods import create_pods, stored_pods
 from kairos_testing.lifecycle.steps import applications, backups, images, outside_copy, volumes
 from kairos_testing.lifecycle.virtual import new_world
 from kairos_testing.lifecycle.world import World
-from kairos_testing.virtual import run
 from kairos_testing.volumes import claim_object
 from kairos_testing.webhook import Webhook
 from tests.kubernetes.application_objects import endpoints, ingress, service
+from tests.virtual_runs import run
 
 MAX_PODS = 77
 BACKUP_INTERVAL = 240

@@ -9,7 +9,7 @@ from kairos_testing.agents import CONFIG, Agent, Network, launch, until
 from kairos_testing.k3s.custom_cni import POD_NETWORK
 from kairos_testing.k3s.kubeconfig import Administrator
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

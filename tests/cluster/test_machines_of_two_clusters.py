@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from kairos_testing.fleets import LabFleet
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(900)]
 

@@ -6,8 +6,8 @@ import pytest
 
 from kairos_core.cluster.continuation import CATCH_UP
 from kairos_testing.agents import Network, install_engine, launch
-from kairos_testing.virtual import VirtualRunner
 from tests.cluster.two_sites import KEY, finding, follow_advice, form, meet, separated, until_all_in
+from tests.virtual_runs import run
 
 HOUR = 3600
 DAY = 86400
@@ -16,12 +16,6 @@ KEPT = ["others-fenced-off"] * 2 + ["fenced-off"] * 3
 OPEN = ["cluster-disputed"] * 5
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(1500)]
-
-
-@pytest.fixture(scope="module")
-def runner():
-    with VirtualRunner() as runner:
-        yield runner
 
 
 async def two_clusters(lab, network, lead=60, clock_error=0):
@@ -66,8 +60,8 @@ async def keep(lab, name, has_key):
 
 @pytest.mark.parametrize("has_key", [False, pytest.param(True, marks=pytest.mark.thorough)])
 @pytest.mark.parametrize("name", ["home", pytest.param("shop", marks=pytest.mark.thorough)])
-def test_the_advice_keeps_either_cluster(runner, name, has_key):
-    runner.run(keep, name, has_key)
+def test_the_advice_keeps_either_cluster(name, has_key):
+    run(keep, name, has_key)
 
 
 async def clocks_in_the_past(lab, is_rebooted):
@@ -86,8 +80,8 @@ async def clocks_in_the_past(lab, is_rebooted):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("is_rebooted", [False, True])
-def test_a_cluster_does_not_win_by_a_clock_in_the_past(runner, is_rebooted):
-    runner.run(clocks_in_the_past, is_rebooted)
+def test_a_cluster_does_not_win_by_a_clock_in_the_past(is_rebooted):
+    run(clocks_in_the_past, is_rebooted)
 
 
 async def power_cuts(lab):
@@ -103,8 +97,8 @@ async def power_cuts(lab):
 
 
 @pytest.mark.thorough
-def test_the_older_cluster_is_kept_through_power_cuts_and_while_its_master_is_off(runner):
-    runner.run(power_cuts)
+def test_the_older_cluster_is_kept_through_power_cuts_and_while_its_master_is_off():
+    run(power_cuts)
 
 
 async def late_return(lab):
@@ -128,8 +122,8 @@ async def late_return(lab):
 
 
 @pytest.mark.thorough
-def test_the_choice_between_established_clusters_holds_when_the_abandoned_one_returns(runner):
-    runner.run(late_return)
+def test_the_choice_between_established_clusters_holds_when_the_abandoned_one_returns():
+    run(late_return)
 
 
 async def grown(lab, name):
@@ -146,8 +140,8 @@ async def grown(lab, name):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", ["home", "shop"])
-def test_a_newer_cluster_does_not_win_by_a_later_generation(runner, name):
-    runner.run(grown, name)
+def test_a_newer_cluster_does_not_win_by_a_later_generation(name):
+    run(grown, name)
 
 
 async def signed_apart(lab, command, name):
@@ -181,5 +175,5 @@ async def signed_apart(lab, command, name):
     ("command", "name"),
     [("grow --masters 3", "home"), pytest.param("new-generation --force", "shop", marks=pytest.mark.thorough)],
 )
-def test_a_signed_generation_of_another_cluster_moves_no_machine_and_the_advice_keeps_either(runner, command, name):
-    runner.run(signed_apart, command, name)
+def test_a_signed_generation_of_another_cluster_moves_no_machine_and_the_advice_keeps_either(command, name):
+    run(signed_apart, command, name)

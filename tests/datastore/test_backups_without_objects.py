@@ -11,10 +11,10 @@ import pytest
 from kairos_testing.agents import CONFIG, Agent, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import fake_kubectl
 from tests.offsite.mirrored import FETCH, Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from tests.datastore.test_backups_without_objects import FLAG, SETTING, Cluster, note, notes
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -8,7 +8,7 @@ import pytest
 from kairos_core import Snapshot
 from kairos_testing.agents import CONFIG, Agent, Network, launch, until
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

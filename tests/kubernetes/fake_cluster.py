@@ -9,10 +9,10 @@ from kairos_core import SecretStr
 from kairos_sdk.kubernetes import client
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s import listener, objects
+from kairos_testing.k3s import in_process, listener, objects
 from kairos_testing.k3s.api import Api, ErrorAnswer
-from kairos_testing.k3s.in_process import api_server
 from kairos_testing.k3s.store import Heartbeat, Store
+from tests.kubernetes import without_tls
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 READY = {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}
@@ -51,7 +51,8 @@ def _plural(kind):
 
 
 @contextmanager
-def fake_cluster(directory, monkeypatch):
+def fake_cluster(directory, monkeypatch, *, has_tls=False):
+    api_server = in_process.api_server if has_tls else without_tls.api_server
     store = Store(directory / "state.json", shared=False)
     create = Api.__init__
     route = listener._ApiHandler._route

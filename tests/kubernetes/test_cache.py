@@ -22,7 +22,7 @@ NAMES = Query("ConfigMap", lambda item: item["metadata"]["name"])
 
 @pytest.fixture
 def cluster(tmp_path, monkeypatch):
-    with fake_cluster(tmp_path, monkeypatch) as found:
+    with fake_cluster(tmp_path, monkeypatch, has_tls=True) as found:
         yield found
 
 

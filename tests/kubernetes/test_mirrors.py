@@ -35,7 +35,7 @@ def cluster(tmp_path, monkeypatch):
         return route(handler, path)
 
     monkeypatch.setattr(listener._ApiHandler, "_route", recording)
-    with fake_cluster(tmp_path, monkeypatch) as cluster:
+    with fake_cluster(tmp_path, monkeypatch, has_tls=True) as cluster:
         cluster.seen = []
         cluster.is_running = threading.Event()
         cluster.is_running.set()

@@ -8,7 +8,7 @@ import pytest
 from kairos_sdk.kubernetes.new_clusters import is_younger_than_agent
 from kairos_testing.agents import Agent, Network, install_engine, until
 from kairos_testing.k3s.kubeconfig import Administrator
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 

@@ -2,7 +2,7 @@ import pytest
 
 from kairos_core import ClusterObjects, EngineError
 from kairos_core.kubernetes.node_pods import NodePods
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 SPEC = {
     "nodeName": "node-7",

@@ -8,7 +8,7 @@ from kairos_core import EngineError
 from kairos_sdk.kubernetes import ownership
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.ownership import LASTING, MAX_ATTEMPTS, FieldConflictError, Reverts, tool_of_field
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 FIELD = {"f:data": {"f:key": {}}}
 APPLIED = FIELD | {"f:metadata": {"f:annotations": {"f:kubectl.kubernetes.io/last-applied-configuration": {}}}}

@@ -9,10 +9,10 @@ import pytest
 
 from kairos_testing.agents import CONFIG, SOCKET
 from kairos_testing.fleets import KEY_FILE
-from kairos_testing.virtual import run
 from kairos_testing.volumes import fake_kubectl
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, HOUR, SECRET_KEY, URL, Mirrored, files_with
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import Mirrored, files_with
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -9,10 +9,10 @@ import signal
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import HOUR, Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(900)]
 

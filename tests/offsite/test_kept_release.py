@@ -10,8 +10,8 @@ from kairos_sdk.engine.release_directory import ReleaseDirectory
 from kairos_testing.agents import Agent
 from kairos_testing.lifecycle.conditions.offline import IMPORTS, SOURCE, OfflineK3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import FETCH, Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

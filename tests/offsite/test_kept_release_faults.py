@@ -14,9 +14,9 @@ from kairos_testing.agents import CONFIG, Agent, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.conditions.offline import SOURCE, OfflineK3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import FETCH
 from tests.offsite.test_kept_release import LATEST, OLD, PATCH, add, imported, start
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from kairos_testing.agents import Agent
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from tests.offsite.mirrored import Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
 

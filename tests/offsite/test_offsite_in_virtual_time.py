@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

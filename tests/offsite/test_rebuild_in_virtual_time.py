@@ -12,10 +12,10 @@ from kairos_testing.agents import CONFIG, Agent
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.images import oci_archive
 from kairos_testing.small_s3 import BUCKET
-from kairos_testing.virtual import run
 from kairos_testing.volumes import add_fake_volume, fake_kubectl
 from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, FETCH, Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

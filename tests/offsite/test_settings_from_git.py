@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import SECRET_KEY, URL, Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -9,7 +9,7 @@ import pytest
 
 from kairos_testing.agents import CONFIG, until
 from kairos_testing.fleets import KEY_FILE, LabFleet
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
 

@@ -8,8 +8,8 @@ import json
 
 import pytest
 
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(900)]
 

@@ -7,8 +7,8 @@ import pytest
 
 from kairos_testing.agents import Agent
 from kairos_testing.lifecycle.conditions.offline import SOURCE, OfflineK3s
-from kairos_testing.virtual import run
 from tests.offsite.test_kept_release import LATEST, OLD, PATCH, imported, start, stick
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough, pytest.mark.timeout(600)]
 

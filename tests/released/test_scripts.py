@@ -6,12 +6,12 @@ import pytest
 
 from bench.idling.commits import install_commit
 from kairos_testing.lab import Lab
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import fetch_restic
 from tests.released.script import Manual, Script
 from tests.released.sequences import everyday, losses, rebuild
 from tests.released.sources import COMMITS
+from tests.virtual_runs import run
 
 pytestmark = [
     pytest.mark.timeout(900),

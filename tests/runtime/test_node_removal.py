@@ -20,7 +20,7 @@ from kairos_core.runtime import node_removal
 from kairos_core.runtime.node_removal import NodeRemovalDriver
 from kairos_core.settings import SecretStr
 from kairos_testing.engines import FakeEngine
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 from tests.virtual_clock import virtual_clock
 
 FIRST, SECOND = (NodeRemoval("kairos-1", PeerId(bytes([n]) * 32), f"node-{n}") for n in (1, 2))

@@ -18,8 +18,8 @@ from kairos_core.runtime.node_sync import MAX_AGE, NodeSync, sweep_start
 from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
 from kairos_sdk.kubernetes.local_volumes import local_volumes
 from kairos_testing.k3s.api import Api
-from kairos_testing.k3s.in_process import api_server
 from kairos_testing.k3s.store import Heartbeat, Store
+from tests.kubernetes.without_tls import api_server
 
 KEY, NETWORK = Identity(b"k" * 32), bytes(16)
 NOW, HOUR = 1_800_000_000, 3600

@@ -6,7 +6,7 @@ import pytest
 
 from kairos_testing.lifecycle.runner import form_cluster
 from kairos_testing.lifecycle.virtual import new_world
-from kairos_testing.virtual import VirtualRunner
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 
@@ -26,5 +26,4 @@ async def drift(lab):
 
 
 def test_the_laptop_names_a_machine_whose_clock_is_behind_until_it_is_set():
-    with VirtualRunner() as runner:
-        runner.run(drift)
+    run(drift)

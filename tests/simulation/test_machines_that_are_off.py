@@ -10,9 +10,9 @@ from kairos_testing.agents import CONFIG, Network
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.hosts import ENVIRONMENT, Host
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import add_fake_volume
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
 

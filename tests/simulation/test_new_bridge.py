@@ -8,7 +8,7 @@ from kairos_testing.lifecycle.membership import ensure_workers
 from kairos_testing.lifecycle.new_bridge import ask_new_bridge, require_same_problems
 from kairos_testing.lifecycle.runner import form_cluster
 from kairos_testing.lifecycle.virtual import new_world
-from kairos_testing.virtual import VirtualRunner
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 
@@ -41,5 +41,4 @@ async def problems(lab):
 
 
 def test_a_new_bridge_reports_a_full_disk_a_wrong_clock_a_note_of_the_master_and_an_offline_machine():
-    with VirtualRunner() as runner:
-        runner.run(problems)
+    run(problems)

@@ -6,9 +6,9 @@ import re
 import pytest
 
 from kairos_testing.agents import Agent
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from tests.offsite.mirrored import Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -11,7 +11,7 @@ from kairos_app.control.machine_contact import HEAD_START, LONGEST_WAIT
 from kairos_core.trust.signed_orders import decode_order
 from kairos_testing.agents import Agent, until
 from kairos_testing.fleets import LabFleet
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

@@ -9,9 +9,9 @@ import pytest
 
 from kairos_testing.agents import Agent, Network, install_engine, until
 from kairos_testing.images import oci_archive
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import fake_kubectl
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

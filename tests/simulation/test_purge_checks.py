@@ -7,8 +7,8 @@ from contextlib import contextmanager
 import pytest
 
 from kairos_testing.agents import CONFIG, until
-from kairos_testing.virtual import run
 from tests.testing.virtual.test_giving_up_masters import NOTICED, form, kairos
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 

@@ -12,8 +12,8 @@ from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.hosts import Host
-from kairos_testing.virtual import run
 from kairos_testing.virtual.programs import RESTIC
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
 

@@ -6,9 +6,9 @@ import shutil
 
 import pytest
 
-from kairos_testing.virtual import run
 from kairos_testing.volumes import fake_kubectl
 from tests.offsite.mirrored import Mirrored
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough, pytest.mark.timeout(900)]
 

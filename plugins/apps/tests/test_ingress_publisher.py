@@ -20,8 +20,8 @@ from kairos_core import ClusterInfo, Identity, Member, PeerId, SecretStr
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost, check_job, running
-from kairos_testing.k3s.in_process import api_server
 from kairos_testing.kubernetes.ingress import ingress_object
+from tests.kubernetes.without_tls import api_server
 
 OPERATOR = Identity(b"o" * 32)
 ROOT = Authority.root(OPERATOR)

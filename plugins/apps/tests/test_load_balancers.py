@@ -22,7 +22,7 @@ from kairos_core.interfaces.job import ReservedPort
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 ONE, TWO = (Member(PeerId(bytes([n]) * 32), f"n{n}", "kairos", f"127.0.1.{n}", is_in_vpn=True) for n in (1, 2))
 BOTH = [ONE.address, TWO.address]

@@ -17,7 +17,7 @@ from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.interfaces.job import ClosedPorts, ClusterInfo, ReservedPort
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 POLICY = "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy"
 

@@ -8,7 +8,7 @@ from kairos_cluster_test.namespace import Namespace
 from kairos_cluster_test.survey import _why_no_claim
 
 from kairos_sdk.kubernetes.client import KubernetesClient
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 OPTIONS = manifests.Options(image="images.invalid/busybox", timeout=1)
 

@@ -18,7 +18,7 @@ from kairos_deploy.ssh import Connection
 
 from kairos_testing.agents import Network
 from kairos_testing.lab import Lab
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 
 class Reporting(Machine):

@@ -7,7 +7,7 @@ from kairos_failover.replaceable import UNREADY
 
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 
 def node(name, ready):

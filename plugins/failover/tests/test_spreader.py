@@ -17,7 +17,7 @@ from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.ownership import LASTING, MAX_ATTEMPTS
 from kairos_testing.jobs import FakeJobHost
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 SYSTEM = "kube-system"
 ONE, TWO = (Member(PeerId(bytes([n]) * 32), f"n{n}", "kairos", node=f"n{n}") for n in (1, 2))

@@ -7,7 +7,7 @@ import pytest
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from kairos_testing.virtual import run
+from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
 

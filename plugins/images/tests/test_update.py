@@ -16,7 +16,7 @@ from kairos_images.uses import Workload
 from kairos_core import ControlError, PeerId
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.kubernetes.client import KubernetesClient
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 TAG = f"{REGISTRY}/shop:1"
 OLD = "sha256:" + "1" * 64

@@ -23,8 +23,8 @@ from kairos_sdk.blobs.store import Blob
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.peers.messages import MAX_JSON
 from kairos_testing.jobs import FakeJobHost, running
-from kairos_testing.k3s.in_process import api_server
 from kairos_testing.peer_services import FakeStream
+from tests.kubernetes.without_tls import api_server
 
 TAG = f"{REGISTRY}/shop:1"
 OTHER = PeerId(b"\1" * 32)

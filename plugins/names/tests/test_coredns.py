@@ -17,7 +17,7 @@ from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
 from kairos_sdk.kubernetes.ownership import MAX_ATTEMPTS, managers_of
 from kairos_testing.k3s import listener
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 PLAIN = ".:53 {\n    reload\n}\n"
 IMPORTING = PLAIN + "import /etc/coredns/custom/*.server\n"

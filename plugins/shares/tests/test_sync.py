@@ -14,7 +14,7 @@ from kairos_core import ClusterObjects, Member, PeerId, Role, SecretStr, Severit
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost, check_job, running
-from kairos_testing.k3s.in_process import api_server
+from tests.kubernetes.without_tls import api_server
 
 POOL = IPv4Network("10.1.0.0/24")
 

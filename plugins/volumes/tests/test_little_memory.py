@@ -8,9 +8,9 @@ from kairos_volumes.restic.memory import go_settings
 
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab.limits import show_memory
-from kairos_testing.virtual import VirtualRunner
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import add_fake_volume
+from tests.virtual_runs import run
 
 DATA = "/var/lib/rancher/db"
 MB = 1_024_000
@@ -76,5 +76,4 @@ async def short_of_memory(lab):
 @pytest.mark.integration
 @pytest.mark.timeout(600)
 def test_backups_and_restores_wait_for_memory_for_a_limited_time():
-    with VirtualRunner() as runner:
-        runner.run(short_of_memory, seed=1)
+    run(short_of_memory, seed=1)

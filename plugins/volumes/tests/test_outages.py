@@ -9,9 +9,9 @@ import pytest
 
 from kairos_sdk.transfers.meter import WAITING
 from kairos_testing.fleets import LabFleet
-from kairos_testing.virtual import VirtualRunner
 from kairos_testing.virtual.programs import RESTIC
 from kairos_testing.volumes import add_fake_volume
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.integration, pytest.mark.timeout(900)]
 
@@ -207,12 +207,6 @@ async def an_export_waits_for_the_line(lab):
     assert WAITING in (await command).stderr
 
 
-@pytest.fixture(scope="module")
-def runner():
-    with VirtualRunner() as runner:
-        yield runner
-
-
 @pytest.mark.parametrize(
     "scenario",
     [
@@ -227,5 +221,5 @@ def runner():
         pytest.param(an_export_waits_for_the_line, marks=pytest.mark.thorough),
     ],
 )
-def test_two_sites(runner, scenario):
-    runner.run(scenario, seed=1)
+def test_two_sites(scenario):
+    run(scenario, seed=1)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from http.server import ThreadingHTTPServer
 from pathlib import Path
 
 from kairos_testing.k3s.api import Api
@@ -17,6 +18,13 @@ from kairos_testing.k3s.store import Store
 @contextmanager
 def api_server(directory: Path) -> Iterator[str]:
     """Serve an empty cluster on a free port of loopback, and yield the administrator's kubeconfig."""
+    with serve_api(directory) as (_, kubeconfig):
+        yield kubeconfig
+
+
+@contextmanager
+def serve_api(directory: Path) -> Iterator[tuple[ThreadingHTTPServer, str]]:
+    """Like `api_server`, but yield the listener too."""
     api = Api(Store(directory / "state.json", shared=False), "master", ("", ""), grace=1.0)
     servers = new_authority("server")
     clients = new_authority("client")
@@ -27,6 +35,7 @@ def api_server(directory: Path) -> Iterator[str]:
     with listen("127.0.0.1", 0, api, directory) as listener:
         threading.Thread(target=listener.serve_forever, args=(0.02,), daemon=True).start()
         try:
-            yield format_kubeconfig(f"https://127.0.0.1:{listener.server_port}", servers.certificate, administrator)
+            url = f"https://127.0.0.1:{listener.server_port}"
+            yield listener, format_kubeconfig(url, servers.certificate, administrator)
         finally:
             listener.shutdown()

@@ -68,7 +68,7 @@ class VirtualRunner:
         self._stop()
 
     def _start(self) -> None:
-        self._was_interrupted = False
+        self._has_stopped = False
         requests, self._requests = _pipe("wb")
         answers, self._answers = _pipe("rb")
         command = [sys.executable, "-m", "kairos_testing.virtual.worker", str(requests), str(answers)]
@@ -81,6 +81,7 @@ class VirtualRunner:
             os.close(answers)
 
     def _stop(self) -> None:
+        self._has_stopped = True
         self._worker.terminate()
         # The worker also ends when its pipes close. Python drops the signal's exception if it arrives during a fork.
         self._answers.close()
@@ -105,16 +106,17 @@ class VirtualRunner:
             keep=str(keep.absolute()) if keep else "",
             max_standstill=MAX_STANDSTILL,
         )
-        if self._was_interrupted:
+        if self._has_stopped:
             self._start()
         try:
             pickle.dump(request, self._requests)
             self._requests.flush()
             answer: Run[_T] | str = pickle.load(self._answers)
         except (EOFError, BrokenPipeError):
-            raise LabError(f"the simulation has exited with {self._worker.wait()}") from None
+            code = self._worker.wait()
+            self._stop()
+            raise LabError(f"the simulation has exited with {code}") from None
         except BaseException:  # Ctrl-C or a test's timeout: the next scenario must not get this one's answer
-            self._was_interrupted = True
             self._stop()
             raise
         if isinstance(answer, str):

@@ -1,9 +1,8 @@
 import pytest
 
-from kairos_testing.virtual import VirtualRunner
+from tests.virtual_runs import shared_runner
 
 
 @pytest.fixture(scope="session")
 def runner():
-    with VirtualRunner() as runner:
-        yield runner
+    return shared_runner()

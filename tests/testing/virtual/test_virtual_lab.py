@@ -222,3 +222,12 @@ def test_the_scenario_after_an_interrupted_one_gets_its_own_answer(runner, monke
         with pytest.raises(KeyboardInterrupt):
             runner.run(echo, "first")
     assert runner.run(echo, "second").result == "second"
+
+
+def test_the_scenario_after_the_end_of_the_worker_gets_a_new_worker(runner):
+    runner.run(echo, "first")
+    runner._worker.terminate()
+    runner._worker.wait()
+    with pytest.raises(LabError, match="the simulation has exited with 1"):
+        runner.run(echo, "second")
+    assert runner.run(echo, "third").result == "third"
