@@ -37,6 +37,8 @@ from kairos_discovery_relay.frames import (
     encode_hello,
 )
 
+from kairos_testing.ports import free_port
+
 IDLE = 400
 """Bytes of the datagram that an idle agent sends each second."""
 
@@ -44,11 +46,6 @@ Ends: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 HEAP = 1 << 16
 DATAGRAM = 1400
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 @contextmanager

@@ -8,11 +8,10 @@ from __future__ import annotations
 import asyncio
 import io
 import json
-import socket
 import subprocess
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 
 import urllib3
@@ -23,6 +22,7 @@ from kairos_sdk.offsite.destination import Destination, parse_destination
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.kubernetes.conda import fetch_package
 from kairos_testing.lab import LabError, Machine
+from kairos_testing.ports import free_port
 
 SEAWEEDFS = "4.18"
 BUCKET = "backups"
@@ -85,7 +85,8 @@ class SeaweedFS:
         """Run the server on free ports of this machine, with its files in `directory`. Raises LabError."""
         program = seaweedfs_program()
         _write_users(directory)
-        tls_port, *ports = _free_ports(1 + len(_LISTENERS))
+        tls_port = free_port()
+        ports = [free_port() for _ in _LISTENERS]
         log = directory / "log"
         command = [str(program), *_arguments(".", ports, "127.0.0.1")]
         server = cls(f"http://127.0.0.1:{ports[0]}")
@@ -141,11 +142,6 @@ def _write_users(directory: Path) -> None:
         identities.append({"name": user, "credentials": keys, "actions": rights})
     directory.mkdir(parents=True, exist_ok=True)
     (directory / "users.json").write_text(json.dumps({"identities": identities}))
-
-
-def _free_ports(count: int) -> list[int]:
-    with ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
 
 
 def _prepare(address: str, port: int) -> bool:

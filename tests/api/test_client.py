@@ -17,6 +17,7 @@ from kairos_app.api.agent_address import Endpoint, find_endpoints
 from kairos_app.api.client import ApiClient, HungAgentError, LeftError
 from kairos_core.agent.state_directory import StateDirectory, left_mark
 from kairos_core.errors import ConfigError, ControlError
+from kairos_testing.ports import free_port
 from kairos_testing.served import ServedNode
 
 
@@ -102,8 +103,7 @@ def test_an_authentication_error_says_where_to_find_the_api_token(
 def test_a_connection_error_lists_every_endpoint_that_was_tried(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = free_port()
     monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", (f"unix://{tmp_path}/no.sock", f"http://127.0.0.1:{port}"))
     monkeypatch.setattr(agent_address, "AGENT_STATE", str(tmp_path))
     (tmp_path / "identity").touch()

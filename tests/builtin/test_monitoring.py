@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import socket
 from dataclasses import replace
 from http.client import HTTPConnection
 
@@ -20,6 +19,7 @@ from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.jobs import FakeJobHost, check_job, running
+from kairos_testing.ports import free_port
 from kairos_testing.served import served_node
 
 CUSTOM = "a-token-that-the-administrator-chose"
@@ -41,8 +41,7 @@ def host(agent, tmp_path):
 
 @pytest.fixture
 def port():
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
+    return free_port()
 
 
 async def published(host, address):

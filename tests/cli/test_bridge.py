@@ -18,6 +18,7 @@ from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
 from kairos_core.errors import ConfigError
 from kairos_core.net.vpn_settings import VpnSettings
+from kairos_testing.ports import free_port
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[6]))
 
@@ -43,11 +44,6 @@ def no_local_agent(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     for name in ("SUDO_UID", "SUDO_USER"):
         monkeypatch.delenv(name, raising=False)
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        return int(listener.getsockname()[1])
 
 
 @pytest.fixture
@@ -247,9 +243,9 @@ def test_a_bridge_that_conflicts_with_another_does_not_join_and_says_how_to_stop
 
 def test_a_bridge_takes_any_vpn_port_if_the_port_of_the_nodes_is_in_use(run: Run, tmp_path: Path) -> None:
     file = tmp_path / "kairos.yaml"
+    port = free_port(socket.SOCK_DGRAM)
     with socket.socket(type=socket.SOCK_DGRAM) as taken:
-        taken.bind(("127.0.0.1", 0))
-        port = taken.getsockname()[1]
+        taken.bind(("127.0.0.1", port))
         file.write_text(f"p2p:\n  network_token: {TOKEN}\n  vpn: {{port: {port}, mtu: 1300}}\n")
         bridge(tmp_path, "--config", str(file))
         assert run.config.settings["p2p.vpn"] == VpnSettings(mtu=1300)

@@ -15,6 +15,7 @@ from kairos_core.kubernetes import api_requests
 from kairos_sdk.engine.health import ServerHealth, ask_kubelet, server_health
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
+from kairos_testing.ports import free_port
 
 NODES = json.dumps({"items": [{"metadata": {"name": name}} for name in ("b", "a")]})
 READY = {"/readyz": (200, "ok"), "/api/v1/nodes": (200, NODES)}
@@ -140,7 +141,7 @@ async def test_no_request_is_sent_to_a_server_with_an_untrusted_certificate(pair
     ("answers", "is_well"), [({"/healthz": (200, "ok")}, True), ({"/healthz": (500, "no")}, False)]
 )
 async def test_the_kubelet_is_healthy_only_if_healthz_returns_200(answers: Answers, is_well: bool) -> None:
-    async with await asyncio.start_server(_answering(answers), "127.0.0.1", 0) as server:
-        port = server.sockets[0].getsockname()[1]
+    port = free_port()
+    async with await asyncio.start_server(_answering(answers), "127.0.0.1", port):
         assert await ask_kubelet(port) is is_well
     assert await ask_kubelet(port) is False

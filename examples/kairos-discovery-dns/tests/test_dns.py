@@ -1,6 +1,5 @@
 """The discovery and its command, with dnsmasq on the loopback interface."""
 
-import socket
 import subprocess
 from collections.abc import Iterator
 
@@ -13,6 +12,7 @@ from kairos_discovery_dns.settings import DnsSettings
 
 from kairos_core import Address, NetworkError
 from kairos_testing.discoveries import check_read_only_discovery
+from kairos_testing.ports import free_port
 
 RECORDS = (
     "--host-record=one.lab.test,192.0.2.1,2001:db8::1",
@@ -24,8 +24,7 @@ RECORDS = (
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[str]:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     alone = ("--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/test/")
     listening = ("--bind-interfaces", "--listen-address=127.0.0.1", f"--port={port}")
     with subprocess.Popen(["dnsmasq", *alone, *listening, *RECORDS], stderr=subprocess.PIPE, text=True) as process:

@@ -22,6 +22,7 @@ from kairos_core.interfaces.job import ReservedPort
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
+from kairos_testing.ports import free_port
 from tests.kubernetes.without_tls import api_server
 
 ONE, TWO = (Member(PeerId(bytes([n]) * 32), f"n{n}", "kairos", f"127.0.1.{n}", is_in_vpn=True) for n in (1, 2))
@@ -299,8 +300,7 @@ async def test_a_port_stays_if_an_older_service_lists_it_while_no_master_runs(cl
 
 
 async def test_a_port_stays_while_its_service_has_no_address_and_a_program_listens_there(cluster):
-    with socket.create_server((ONE.address, 0)) as probe:
-        port = probe.getsockname()[1]
+    port = free_port()
     await cluster.create(service("shop/older", 18001), service("team/web", port))
     await cluster.reconcile()
     cluster.nodes = []
@@ -420,7 +420,7 @@ async def test_a_master_that_leaves_the_services_to_the_engine_waits_for_a_chang
 
 async def test_a_service_gets_its_port_when_a_program_releases_it(cluster, monkeypatch):
     monkeypatch.setattr(controller, "RESYNC", 0.05)
-    with socket.create_server((ONE.address, 0)) as program:
+    with socket.create_server((ONE.address, free_port())) as program:
         await cluster.create(service(port=program.getsockname()[1]))
         async with cluster.master() as master:
             await until(lambda: "the nodes themselves use port" in master.said)

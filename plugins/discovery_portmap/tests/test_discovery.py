@@ -12,6 +12,7 @@ from kairos_discovery_portmap.session import Session
 from kairos_core import Address
 from kairos_testing.discoveries import FakeDiscoveryHost
 from kairos_testing.lab.port_control import PortControl
+from kairos_testing.ports import free_port
 
 HERE = Gateway("127.0.0.1", "127.0.0.1")
 
@@ -72,9 +73,7 @@ async def test_port_mappings_are_deleted_when_port_mapping_stops(router):
 
 
 async def test_the_client_backs_off_immediately_if_the_router_port_is_closed(monkeypatch):
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as free:
-        free.bind((HERE.address, 0))
-        monkeypatch.setattr(session_module, "PORT", free.getsockname()[1])
+    monkeypatch.setattr(session_module, "PORT", free_port(socket.SOCK_DGRAM))
     monkeypatch.setattr(session_module, "find_gateway", lambda: HERE)
     session = Session(HERE, FakeDiscoveryHost("ours", 7373))
     task = asyncio.create_task(session.run())

@@ -12,6 +12,7 @@ from kairos_discovery_relay.server.listening import load_certificate
 
 from kairos_core import Address
 from kairos_testing.discoveries import FakeDiscoveryHost
+from kairos_testing.ports import free_port
 
 RELAY = Address("relay.invalid", 443)
 ESTABLISHED = b"HTTP/1.0 200 Connection established\r\n\r\n"
@@ -80,10 +81,10 @@ async def test_a_relay_that_the_proxy_does_not_allow_is_reached_directly(running
     assert requests
 
 
-async def test_doctor_gives_the_reasons_for_both_routes(monkeypatch, unused_tcp_port):
+async def test_doctor_gives_the_reasons_for_both_routes(monkeypatch):
     async with proxy(b"HTTP/1.1 407 Who?\r\n\r\n") as (url, _):
         monkeypatch.setattr(link, "proxy_for", lambda _: url)
-        await run_client(f"127.0.0.1:{unused_tcp_port}", lambda told: "password (HTTP 407); directly, " in told)
+        await run_client(f"127.0.0.1:{free_port()}", lambda told: "password (HTTP 407); directly, " in told)
 
 
 async def test_bytes_that_arrive_with_the_response_are_kept():

@@ -6,7 +6,6 @@ import datetime
 import hashlib
 import ipaddress
 import random
-import socket
 import ssl
 import stat
 import threading
@@ -25,6 +24,7 @@ from kairos_engine_k3s.release import Progress
 from kairos_core import EngineError
 from kairos_sdk.host.download import LARGEST_TEXT
 from kairos_sdk.host.partial_download import InvalidReleaseError, open_partial_download
+from kairos_testing.ports import free_port
 from kairos_testing.releases import Releases, served
 
 CONTENT = random.Random(1).randbytes(300_000)
@@ -246,9 +246,7 @@ def test_a_stalled_download_times_out(releases: Releases, part: Path) -> None:
 
 
 def test_the_error_for_a_refused_connection_includes_advice(part: Path) -> None:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        url = f"http://127.0.0.1:{probe.getsockname()[1]}/k3s"
+    url = f"http://127.0.0.1:{free_port()}/k3s"
     with pytest.raises(EngineError, match=r"cannot fetch .*: Connection refused\. Check the network"):
         downloader().file(url, part, DIGEST, ADVICE)
 

@@ -10,6 +10,7 @@ from kairos_net_vpn.preflight import examine
 
 from kairos_core import Severity, VpnSettings
 from kairos_sdk.overlay.lan import Lan
+from kairos_testing.ports import free_port
 
 LAN = Lan(("192.168.1.7",), 1500)
 
@@ -54,8 +55,8 @@ def test_preflight_checks_nothing_when_the_vpn_is_disabled(tmp_path: Path) -> No
 
 
 def test_a_configured_port_that_another_process_holds_fails_preflight() -> None:
+    number = free_port(socket.SOCK_DGRAM)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as held:
-        held.bind(("127.0.0.1", 0))
-        number = held.getsockname()[1]
+        held.bind(("127.0.0.1", number))
         assert wrong(Path("/"), settings=VpnSettings(port=number)) >= {"VPN port"}
     assert "VPN port" not in wrong(Path("/"), settings=VpnSettings(port=number))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import socket
 import subprocess
 import time
 from collections.abc import Awaitable, Callable, Iterator
@@ -29,6 +28,7 @@ from kairos_testing.engines import FakeEngine
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
 from kairos_testing.kubernetes import fetch_kubernetes
+from kairos_testing.ports import free_port
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(600)]
 
@@ -109,10 +109,7 @@ async def revoke(cluster: Cluster, name: str = "stolen") -> RemovalStatus:
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Start etcd and kube-apiserver on loopback."""
     programs = fetch_kubernetes().prefix / "bin"
-    with ExitStack() as stack:
-        api, client, peer = (
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in "123"
-        )
+    api, client, peer = free_port(), free_port(), free_port()
     authority = new_authority("test")
     authority.save(tmp_path, "ca")
     issue(authority, "api", "api", ["127.0.0.1"]).save(tmp_path, "api")

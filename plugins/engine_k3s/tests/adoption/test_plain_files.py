@@ -16,6 +16,7 @@ from kairos_engine_k3s.launch import HOME, USERS_FLAGS
 from kairos_core import EngineError, Role
 from kairos_sdk.host.proxy import PROXY_CA
 from kairos_sdk.service.installed_files import Disk
+from kairos_testing.ports import free_port
 from kairos_testing.private_ca import PrivateCa
 
 CONFIG_FILE = "/etc/rancher/k3s/config.yaml"
@@ -276,7 +277,7 @@ def test_a_url_leads_to_the_cluster_only_if_it_answers_with_a_certificate_of_its
             with listener.accept()[0] as connection, suppress(OSError):
                 context.wrap_socket(connection, server_side=True).close()
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    with socket.create_server(("127.0.0.1", free_port())) as listener:
         url = f"https://127.0.0.1:{listener.getsockname()[1]}"
         thread = threading.Thread(target=answer_twice, args=(listener,), daemon=True)
         thread.start()
