@@ -1,4 +1,4 @@
-"""No package index has Kairos, so advice to install one of its packages by name would install a stranger's code."""
+"""No package index has Kairos, so advice to install one of its packages by name would install untrusted code."""
 
 import json
 import re

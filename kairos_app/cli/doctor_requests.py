@@ -43,7 +43,7 @@ def waiting_guest_port(client: ApiClient) -> int:
 
 
 def examine_operator_key(client: ApiClient) -> Iterator[Finding]:
-    """Say what an operator key would add. Having none is a valid choice, so the status and the dashboard do not."""
+    """Note what an operator key would add. Having none is a valid choice, so the status and the dashboard do not."""
     with suppress(KairosError):  # an agent of a version without orders
         orders = client.get("orders")
         if orders["operator"] is None and not orders.get("disagreement"):  # otherwise the agent reports who has one

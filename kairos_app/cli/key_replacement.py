@@ -1,6 +1,6 @@
 """The steps of `kairos operator adopt`. Each starts from what it finds, so a second run continues the first.
 
-1. The machines get the new key, in their own files. No order can do that, or a thief could lock the owner out.
+1. The machines get the new key, in their own files. No order can do that, or an attacker could lock the owner out.
 2. A master's saved orders are signed again, and the network's secret is rotated. A bridge cannot supply the orders,
    because no agent accepts a former key's orders from the network. The signed value `ADOPTED` marks the end.
 3. The cluster's file on this computer gets the key.

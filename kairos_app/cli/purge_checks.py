@@ -57,7 +57,7 @@ class Purge:
 
 
 def check_purge(purge: Purge) -> None:
-    """Say what is lost with this machine.
+    """Print what is lost with this machine.
 
     Raises ControlError for a master that other machines need or may need, unless `force` is set.
     """

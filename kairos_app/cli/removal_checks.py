@@ -114,7 +114,7 @@ def find_drain(client: ApiClient, *nodes: str, ignore_budgets: bool) -> Drain:
 
 
 def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
-    """Say what the cluster loses with a machine that is erased without a drain."""
+    """Print what the cluster loses with a machine that is erased without a drain."""
     if removal is None:
         return
     if refusal := master_refusal(removal, "erase"):

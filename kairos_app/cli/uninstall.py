@@ -129,7 +129,7 @@ def _announce_purge(agent: AgentService | None, state: Path, *, asks: bool) -> N
 
 
 def _report_what_stays(agent: AgentService | None, *, removes_command: bool) -> None:
-    """Say what becomes of Kubernetes without the agent."""
+    """Print what becomes of Kubernetes without the agent."""
     config, plugins = configuration(agent.configs if agent else ())
     service = _kubernetes_service(config, plugins)
     if not service:

@@ -115,7 +115,7 @@ def shown_settings(text: str, names: Iterable[str]) -> dict[str, str]:
 
 
 def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:
-    """Return a stand-in for a machine's own files, and then the file."""
+    """Return a placeholder for a machine's own files, and then the file."""
     plugins = {"plugins": {"engine": engine}} if engine else {}
     own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
     return [("the machine's own files", json.dumps(own)), *read_documents([file])]

@@ -154,7 +154,7 @@ def why_absent(kind: Kind, plugins: PluginRegistry) -> str:
 
 
 def remedy_for_absent(kind: Kind, plugins: PluginRegistry, default_plugin: str) -> str:
-    """Say how a node gets a provider of a kind, if it has none."""
+    """Return how a node gets a provider of a kind, if it has none."""
     if any(offer.kind is kind for offer in plugins.turned_off):
         return "Remove one from that setting."
     return f"Run: kairos plugins install --official {default_plugin}"

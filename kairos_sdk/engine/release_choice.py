@@ -76,24 +76,24 @@ class ReleaseChooser:
         """The directory or URL for a `ReleaseSource`."""
         self._channel_url = channel_url or os.environ.get(for_channels) or settings.channel_url
 
-    def choose(self, wish: str | None, *, known: Iterable[str] = ()) -> Choice:
-        """Return the release for a wish.
+    def choose(self, requested: str | None, *, known: Iterable[str] = ()) -> Choice:
+        """Return the release for a requested version or channel.
 
         Without one, that is the release of the directory `place`. Otherwise it is the newest among the `known` ones
         and the version in the settings, and only then that of a channel, which may have moved on.
         """
-        if wish:
-            return self._resolve(wish)
+        if requested:
+            return self._resolve(requested)
         if self.is_named:
             return self._release_of_place()
         if versions := [each for each in (*known, self._settings.version) if each]:
             return Choice(max(versions, key=release_order))
         return self._resolve(self._settings.channel or STABLE)
 
-    def _resolve(self, wish: str) -> Choice:
-        channel = channel_name(wish)
+    def _resolve(self, requested: str) -> Choice:
+        channel = channel_name(requested)
         if channel is None:
-            return Choice(self._upgrader.release_name(wish))
+            return Choice(self._upgrader.release_name(requested))
         is_minor = re.fullmatch(r"v[0-9]+\.[0-9]+", channel) is not None
         if is_minor and (choice := self._newest_in_directory(channel)):
             return choice

@@ -136,7 +136,7 @@ class IndexSearch:
     refused: tuple[str, ...] = ()
 
     def explain_limit(self) -> str:
-        """Say what to do if the search has ended at its limit, so that it may have missed a valid index. Else ""."""
+        """Return advice if the search has ended at its limit, so that it may have missed a valid index. Else ""."""
         if self.index is not None or len(self.refused) < MAX_REFUSED:
             return ""
         return _too_many(self.refused[MAX_REFUSED - 1])

@@ -80,7 +80,7 @@ class Refusal(Exception):
         return self.is_throttled or self.message.startswith(_CUT_UPLOAD) or (is_failure and not self.is_full)
 
     def explain(self, destination: Destination, right: str) -> str:
-        """Say what has happened, and what to do. `right` is the permission that the request needs."""
+        """Return what has happened, and what to do. `right` is the permission that the request needs."""
         quoted = ": ".join(filter(None, (self.code, self.message))) or f"HTTP status {self.status}"
         for secret in filter(None, (destination.secret_key, destination.access_key)):
             quoted = quoted.replace(secret, "***")

@@ -20,7 +20,7 @@ def server(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("wish", "choice"),
+    ("requested", "choice"),
     [
         ("1.34.9", Choice(OLD)),
         ("v1.34.9-k3s1", Choice(OLD)),
@@ -31,12 +31,12 @@ def server(monkeypatch):
         (None, Choice(NEW, "the channel stable")),
     ],
 )
-def test_only_a_channel_or_a_minor_version_is_looked_up(server, wish, choice):
-    assert (ReleaseChooser(K3S).choose(wish), bool(server.asked)) == (choice, bool(choice.origin))
+def test_only_a_channel_or_a_minor_version_is_looked_up(server, requested, choice):
+    assert (ReleaseChooser(K3S).choose(requested), bool(server.asked)) == (choice, bool(choice.origin))
 
 
 @pytest.mark.parametrize(
-    ("wish", "message"),
+    ("requested", "message"),
     [
         ("v1.34.x", "is not a valid k3s version"),
         ("../stable", "is not a valid k3s version"),
@@ -45,12 +45,12 @@ def test_only_a_channel_or_a_minor_version_is_looked_up(server, wish, choice):
         ("v1.33", "of another minor version"),
     ],
 )
-def test_a_wish_without_a_release_is_refused(server, wish, message):
+def test_a_request_without_a_release_is_refused(server, requested, message):
     with pytest.raises(KairosError, match=message):
-        ReleaseChooser(K3S).choose(wish)
+        ReleaseChooser(K3S).choose(requested)
 
 
-def test_without_a_wish_the_newest_known_version_wins_over_a_channel(server):
+def test_without_a_request_the_newest_known_version_wins_over_a_channel(server):
     assert ReleaseChooser(K3S, InstallSettings(version=OLD)).choose(None, known=("", PATCH)) == Choice(PATCH)
     assert ReleaseChooser(K3S, InstallSettings(channel="v1.34")).choose(None, known=("",)).version == OLD
 

@@ -380,7 +380,7 @@ async def test_a_rotation_closes_only_the_streams_of_callers_without_the_new_sec
         await within(far.receive())
 
 
-async def test_nothing_is_relayed_to_a_stranger_in_a_loop_or_in_a_chain(trio, alice):
+async def test_nothing_is_relayed_to_a_non_member_in_a_loop_or_in_a_chain(trio, alice):
     laptop, cloud, home = trio
     for relay, target in ((cloud, alice.peer_id), (cloud, cloud.id), (cloud, laptop.id), (home, cloud.id)):
         assert (await laptop.ask_to_relay(relay, target))[0] == "unreachable"

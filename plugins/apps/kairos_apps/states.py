@@ -1,4 +1,4 @@
-"""The state of each host on a master: who has it, where it leads, and what it lacks."""
+"""The state of each host on a master: its namespace, where it leads, and what it lacks."""
 
 from __future__ import annotations
 

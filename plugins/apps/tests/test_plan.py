@@ -1,4 +1,4 @@
-"""The plan for a snapshot of a cluster: who has which host, what is listed, and what is written."""
+"""The plan for a snapshot of a cluster: the owner of each host, what is listed, and what is written."""
 
 import random
 import sys

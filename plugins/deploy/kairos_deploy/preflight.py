@@ -88,7 +88,7 @@ async def check_machines(  # noqa: PLR0913 - a released signature
 
 
 def _how_to_copy(machine: Machine) -> str:
-    """Say how a new computer gets the cluster's file from a machine, or return "" if it has a file of that name."""
+    """Return how a new computer gets the cluster's file from a machine, or "" if it has a file of that name."""
     target = default_path()
     if os.path.lexists(target):
         return ""

@@ -44,7 +44,7 @@ class Noted(Connection):
 
     def __init__(self, check: str, code: str) -> None:
         super().__init__("node", Path("node"))
-        self.note = {"check": check, "verdict": "note", "code": code, "message": "it may fail", "remedy": "mend it"}
+        self.note = {"check": check, "verdict": "note", "code": code, "message": "it may fail", "remedy": "free space"}
 
     async def step(self, *call: str, timeout: float = 0) -> list[tuple[str, str]]:
         assert call[0].startswith("examine")
@@ -62,7 +62,7 @@ class Noted(Connection):
 )
 async def test_a_note_that_predicts_a_failure_is_a_warning_and_stops_nothing(check, code, is_shown, capsys) -> None:
     assert not await examine_machines([Machine(Noted(check, code), 4)], [], open_firewall=True)
-    assert capsys.readouterr().out == ("node  warning: it may fail. To fix it: mend it\n" if is_shown else "")
+    assert capsys.readouterr().out == ("node  warning: it may fail. To fix it: free space\n" if is_shown else "")
 
 
 def test_each_predictive_note_is_a_documented_finding() -> None:

@@ -261,7 +261,7 @@ async def test_taints_that_the_user_has_not_chosen_or_that_dns_tolerates_excuse_
     assert "0/1 nodes" in await scene.failure()
 
 
-async def test_an_api_server_may_fail_for_a_while_but_not_for_good(scene):
+async def test_an_api_server_may_fail_for_a_while_but_not_permanently(scene):
     async def recover():
         scene.cluster.broken.clear()
 

@@ -250,7 +250,7 @@ def test_a_private_library_never_comes_from_the_public_index(
     laptop.index = tmp_path / "public"
     laptop.index.mkdir()
     for tag in (HERE, "cp311-cp311-manylinux_2_28_aarch64"):  # pip prefers the second to ARM
-        laptop.publish("acme_fast", {"fast.so": "a stranger's"}, tag=tag)
+        laptop.publish("acme_fast", {"fast.so": "an attacker's"}, tag=tag)
     monkeypatch.delenv("PIP_NO_INDEX")
     monkeypatch.delenv("PIP_FIND_LINKS")
     monkeypatch.setenv("PIP_INDEX_URL", simple_index(laptop.index, "acme-fast"))
@@ -275,7 +275,7 @@ def test_a_namesake_does_not_pass_for_another_build(laptop: Laptop, code: str, t
     laptop.install("acme_fast", {"fast.py": "ours", "fast.so": "ours"}, tag=HERE)
     next(laptop.index.glob("acme_fast-*")).unlink()
     for tag in tags:
-        laptop.publish("acme_fast", {"fast.py": code, "fast.so": "a stranger's"}, tag=tag)
+        laptop.publish("acme_fast", {"fast.py": code, "fast.so": "an attacker's"}, tag=tag)
     assert "Set PIP_INDEX_URL" in laptop.problem()
 
 

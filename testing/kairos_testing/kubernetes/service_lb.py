@@ -1,9 +1,9 @@
-"""A stand-in for k3s' ServiceLB, so that upstream Kubernetes serves LoadBalancer Services as k3s does.
+"""A fake of k3s' ServiceLB, so that upstream Kubernetes serves LoadBalancer Services as k3s does.
 
 Each Service gets a DaemonSet in kube-system. Its pods have the Service's ports as host ports, on every address of
 their node, and forward them to the Service. The Service's status lists the nodes whose pod is ready.
 
-Unlike k3s, the stand-in knows only IPv4, runs one container for all ports, and ignores the labels that select nodes.
+Unlike k3s, the fake knows only IPv4, runs one container for all ports, and ignores the labels that select nodes.
 Source: k3s-io/k3s, pkg/cloudprovider/servicelb.go; k3s-io/klipper-lb, entry.
 """
 

@@ -56,7 +56,7 @@ _COLLEAGUES = "/api/v1/serviceaccounts?labelSelector=kairos.io/user"
 
 
 class World:
-    """All that a step can use. `random` is seeded anew for each step, so that other steps can be dropped."""
+    """All that a step can use. `random` is seeded again for each step, so that other steps can be dropped."""
 
     def __init__(self, lab: Lab, laptop: Host, engine: EngineAdapter, report: Callable[[str], None]) -> None:
         self.lab = lab

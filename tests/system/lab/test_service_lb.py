@@ -1,4 +1,4 @@
-"""The test kit's stand-in for k3s' ServiceLB, on real Kubernetes."""
+"""The test kit's fake of k3s' ServiceLB, on real Kubernetes."""
 
 import json
 

@@ -129,7 +129,7 @@ async def open_ports(stranger, machine, private):
     return accepting[0], answering[0]
 
 
-async def test_a_stranger_gets_no_private_address_and_no_more_bytes_than_it_sends(lab):
+async def test_a_non_member_gets_no_private_address_and_no_more_bytes_than_it_sends(lab):
     install_engine(lab)
     hosting = await Hosting.start(lab)
     server, relay, laptop, stranger = [

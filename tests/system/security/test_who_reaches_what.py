@@ -114,7 +114,7 @@ async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_wit
             await until_all_succeed(columns["guest"], [f"ping -c1 -W2 {address}" for address in addresses.vpn])
             await eventually(lambda: her_kubectl.get("pods", "--namespace=team"), TIMEOUT)
             reached = {name: await reached_by(visitor, targets) for name, visitor in columns.items()}
-            return reached | {"stranger": await reached_by(stranger, public_targets)}
+            return reached | {"internet host": await reached_by(stranger, public_targets)}
 
         by_default = await observe()
         await check_reserved_ports(cluster, targets, columns["neighbor"])

@@ -76,7 +76,7 @@ class Network:
     def may_dial(self, address: str) -> bool:
         """Return True if this machine should connect to an address itself.
 
-        Outside the VPN, the address of a former node may belong to a stranger in this machine's own network.
+        Outside the VPN, the address of a former node may belong to an unknown host in this machine's own network.
         """
         try:
             parsed = ip_address(address)

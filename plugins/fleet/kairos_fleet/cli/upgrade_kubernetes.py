@@ -104,10 +104,10 @@ def kubernetes(
         client.start(proposal, Options(**options))
 
 
-def _version_for(wish: str | None, place: str | None, releases: ReleaseChooser, client: RolloutClient) -> str:
-    """Return the release for a wish, if the cluster may change to it. Raises KairosError."""
+def _version_for(requested: str | None, place: str | None, releases: ReleaseChooser, client: RolloutClient) -> str:
+    """Return the requested release, if the cluster may change to it. Raises KairosError."""
     try:
-        choice = releases.choose(wish)
+        choice = releases.choose(requested)
     except UnknownVersionError as error:
         raise click.UsageError(f"{error}. Give a VERSION.") from None
     except DownloadError as error:
@@ -118,7 +118,7 @@ def _version_for(wish: str | None, place: str | None, releases: ReleaseChooser, 
     if choice.origin and is_older(version, present):
         client.remember_version(present)  # another computer may have upgraded the cluster
         advice = "Give a newer version"
-        if place and not wish:
+        if place and not requested:
             advice = f"Where there is internet access, run kairos fetch on it with --kubernetes-version {present}"
         raise FleetError(
             f"nothing was changed, because {choice.origin} has {version}, which is older than the cluster's "

@@ -204,7 +204,7 @@ class RolloutClient:
             self.await_files(order, options.timeout)
 
     def _name_other_work(self, proposal: Proposal, batches: Sequence[Sequence[Machine]]) -> None:
-        """Say which halted rollout a new one replaces, and warn of the other work on its machines."""
+        """Print which halted rollout a new one replaces, and warn of the other work on its machines."""
         for each in self.summaries():
             if each.kind == proposal.kind and each.status is Status.HALTED:
                 click.echo(printable(f"This replaces the halted rollout '{each.title}'."))

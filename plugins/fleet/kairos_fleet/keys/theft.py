@@ -23,6 +23,6 @@ def revoked_holders(records: Mapping[str, Any], uid: str) -> list[str]:
 
 
 def describe(names: Sequence[str]) -> str:
-    """Say what these revoked machines can still do."""
+    """Return what these revoked machines can still do."""
     listed = clean(", ".join(names), 300)
     return f"whoever has the revoked {listed} has the keys of the CA, and is an admin wherever the API can be reached"

@@ -113,8 +113,8 @@ class AbsentMasters:
 def absent_masters(cluster: Cluster, target: Machine) -> AbsentMasters:
     """Decide whose volumes a restore on `target` gives up. `cluster` is the state before it.
 
-    While a master is online, a restore is no sign that the others are gone for good. Then a master counts as lost only
-    if the ledger has forgotten it, or if an online machine has its name.
+    While a master is online, a restore is no sign that the others are permanently gone. Then a master counts as lost
+    only if the ledger has forgotten it, or if an online machine has its name.
     """
     absent = lost_masters(cluster.master_peers, cluster.machines, target)
     if not any(each.alive for each in cluster.masters):

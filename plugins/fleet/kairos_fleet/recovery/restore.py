@@ -279,7 +279,7 @@ def _describe(session: Session, choice: Choice, backup: _Backup, target: Machine
 
 
 def _lost_volumes(cluster: Cluster, target: Machine) -> str:
-    """Say what happens to the volumes of the lost masters, or return "" if none is lost."""
+    """Return what happens to the volumes of the lost masters, or "" if none is lost."""
     if not absent_masters(cluster, target).lost:
         return ""
     return "Volumes keep their data. Those of a lost master can be restored next; --yes does so unasked."

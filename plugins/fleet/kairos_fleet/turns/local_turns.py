@@ -119,7 +119,7 @@ class LocalTurns:
         publish_entry(self._host, RESTARTS, entry)
 
     def activities(self) -> Sequence[Activity]:
-        """Return the restarts of the online masters. A master that has gone offline starts Kubernetes anew anyway."""
+        """Return the restarts of the online masters. A master that has gone offline starts Kubernetes again anyway."""
         entries = self._host.cluster_entries(RESTARTS)
         if not entries:
             return ()

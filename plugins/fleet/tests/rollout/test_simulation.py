@@ -1,6 +1,6 @@
 """Simulates rollouts with the production rules, under crashes, partitions, two operators and a hostile worker.
 
-In the end, one machine may be lost for good. Each machine sees the others' states with a random delay.
+In the end, one machine may be permanently lost. Each machine sees the others' states with a random delay.
 `KAIROS_ROLLOUT_SEEDS` sets the number of seeds.
 """
 

@@ -105,7 +105,7 @@ def open_source(source: Source | str) -> Iterator[IO[bytes] | Path]:
 
 
 def choose_image(named: Mapping[str, list[Variant]], name: str | None) -> tuple[str, list[Variant]]:
-    """Return the name under which to push, and the image. `name` is the user's wish. Raises ControlError."""
+    """Return the name under which to push, and the image. `name` is the requested one. Raises ControlError."""
     if name is not None:
         for own in (name, name[name.index(":") :]):
             if own in named:

@@ -69,7 +69,7 @@ def _name_unsupported_volumes(volumes: Sequence[Document]) -> None:
 
 
 def _name_later_volumes(volumes: Sequence[Document], source: Source) -> None:
-    """Say how the volumes that are still in use can follow the objects back in time."""
+    """Print how the volumes that are still in use can follow the objects back in time."""
     for volume in volumes:
         if volume["is_online"] and (backup := _last_backup(volume, source)):
             command = f"{_command(volume['claim'], source)} {backup.record.id} --replace-existing"
@@ -141,7 +141,7 @@ def _restore_all(
 
 
 def _name_shared_volume(volume: Document, source: Source) -> None:
-    """Say how to restore a shared volume that a lost machine may have had. Its data usually outlives that machine."""
+    """Print how to restore a shared volume that a lost machine may have had. Its data usually outlives the machine."""
     claim = volume["claim"]
     has_moved = "," in volume["machines"]
     is_affected = has_moved or volume["is_stranded"] or not volume["is_online"]
@@ -230,7 +230,7 @@ def _after_repeated_order(client: VolumeClient, volume: Document) -> Document | 
 
 
 def _announce(volume: Document, source: Source, *, yes: bool) -> bool:
-    """Say what has happened to a volume, if anything. Return True if a restore should be offered."""
+    """Print what has happened to a volume, if anything. Return True if a restore should be offered."""
     claim = volume["claim"]
     if volume["progress"]:
         print_line(f"The volume {claim} is being restored: {volume['progress']}. See: kairos volume list")

@@ -31,7 +31,7 @@ MAX_NAMED = 10
 
 
 def describe_loss(loss: Loss) -> None:
-    """Say which of the backups that a machine holds are copied, and which are lost."""
+    """Print which of the backups that a machine holds are copied, and which are lost."""
     if (plan := _plan(ApiClient(loss.api), loss)) is None:
         return
     for line in _describe(plan):

@@ -14,7 +14,7 @@ from kairos_volumes.cli.client import VolumeClient
 
 
 def describe_last_backups(loss: Loss) -> None:
-    """Say which volumes `take_last_backups` backs up."""
+    """Print which volumes `take_last_backups` backs up."""
     if loss.will_save and (volumes := _volumes_on(VolumeClient(loss.api), loss.peer)):
         print_line(f"Its volumes are backed up first: {', '.join(each['claim'] for each in volumes)}")
 

@@ -95,7 +95,7 @@ class Repository:
             self._headers = {}
 
     def describe_progress(self) -> str:
-        """Say how much of the repository has been read. A restore may need less than all of it."""
+        """Return how much of the repository has been read. A restore may need less than all of it."""
         if self.heavy_work.waiting:
             return self.heavy_work.waiting
         running = self._downloads.state()
