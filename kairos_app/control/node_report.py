@@ -97,7 +97,9 @@ class NodeReport:
         facts = self.cluster_facts()
         states = {name: self.state(name) for name in self.networks}
         of_machines = self._of_machines()
-        findings = tuple(map(self._named, self._warnings(facts.situation, of_machines)))
+        of_jobs = self._of_jobs(facts.situation, of_machines)
+        findings = tuple(map(self._named, self._warnings(facts.situation, of_machines, of_jobs)))
+        summary = self._summary(facts, self._findings(facts, of_machines, of_jobs))
         table = self._table(facts.situation, states.values())
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
         return NodeStatus(
@@ -116,7 +118,7 @@ class NodeReport:
             generation=view.generation,
             digest=self._driver.ledger.digest.hex(),
             networks={name: figures(state) for name, state in states.items()},
-            verdict=self._pending_approval or self._named(self._summary(facts, self._findings(facts, of_machines))),
+            verdict=self._pending_approval or self._named(summary),
             network_hash=self._driver.ledger.network.hex(),
             quorum=self._reconciler.spec.rules.quorum,
             needed=largest_needed_to_start(view, self._reconciler.spec.rules),
@@ -208,12 +210,13 @@ class NodeReport:
             for record in self._node.plugins.records
         ]
 
-    def _warnings(self, situation: Situation, of_machines: Sequence[Finding]) -> list[Finding]:
+    def _warnings(
+        self, situation: Situation, of_machines: Sequence[Finding], of_jobs: Sequence[Finding]
+    ) -> list[Finding]:
         """Return the findings that the status shows below its summary."""
         found = list(map(configuration_advice, self._node.parts.warnings))
         if clock := self._driver.clock.warning:
             found.append(Finding("clock", Severity.WRONG, clock, kind=CLOCK_SKEW))
-        of_jobs = self._of_jobs(situation, of_machines)
         faults = [each for each in of_jobs if each.check in (THIS_MACHINE, OTHER_MACHINES)]
         faults += (each for each in of_jobs if each.code in _UNKNOWN_TO_BRIDGES)
         others = [each for each in of_jobs if each not in faults]
@@ -364,7 +367,8 @@ class NodeReport:
         if waiting := self._pending_approval:
             return (waiting, *_findings_of(self._node.parts.discoveries))
         facts = self.cluster_facts()
-        findings = self._findings(facts, self._of_machines())
+        of_machines = self._of_machines()
+        findings = self._findings(facts, of_machines, self._of_jobs(facts.situation, of_machines))
         verdict = self._summary(facts, findings)
         # A network that is not attached runs its slower preflight checks instead.
         rest = () if self._is_attached else _findings_of(self.networks)
@@ -374,11 +378,12 @@ class NodeReport:
         sites = examine_sites(self._node.job_host.me, self._node.job_host.cluster_members(), paths)
         return tuple(map(self._named, (verdict, *findings, *rest, *ways, *sites, *self._failover.examine())))
 
-    def _findings(self, facts: ClusterFacts, of_machines: Sequence[Finding]) -> tuple[Finding, ...]:
+    def _findings(
+        self, facts: ClusterFacts, of_machines: Sequence[Finding], of_jobs: Sequence[Finding]
+    ) -> tuple[Finding, ...]:
         """Return the results of the network health checks. They are fast enough to run for every status request."""
         networks = self.networks if self._is_attached else {}
         restarts = self._reconciler.engine and self._reconciler.engine.restarts
-        of_jobs = self._of_jobs(facts.situation, of_machines)
         # Other machines report rejected arguments under this machine's name.
         name = facts.name_of(facts.view.me)
         rejected = [replace(each, subject=name) for each in restarts.examine()] if restarts else []

@@ -18,6 +18,7 @@ from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token
 from kairos_core.errors import ControlError, NetworkError, StoreError
+from kairos_core.interfaces.job import Job
 from kairos_core.ledger import quota
 from kairos_core.ledger.buckets import CLUSTERS, REPORTS
 from kairos_core.ledger.quota import MAKES_ROOM
@@ -98,6 +99,23 @@ async def test_clock_store_and_discovery_errors_appear_as_status_warnings(contro
     clock, *others = control.status().warnings
     assert "behind the network's" in clock
     assert others == ["the ledger was set aside", "cannot save", "the disk is full", "no socket"]
+
+
+async def test_a_status_runs_the_checks_of_a_job_only_once(control, node):
+    class Counting(Job):
+        checks = 0
+
+        async def run(self, host):
+            pass
+
+        def examine(self):
+            self.checks += 1
+            return []
+
+    job = Counting()
+    node.parts.jobs["counting"] = job
+    control.status()
+    assert job.checks == 1
 
 
 async def test_dns_records_can_be_written_in_the_edgevpn_format(control):
