@@ -25,6 +25,9 @@ INTERVAL = 10.0
 SHARED_FAULTS = frozenset({"freeze", "suspend", "blackout", "wrong-clock"})
 """The faults that may strike the neighbour too: it stops while time is skipped, and all members vote on the time."""
 
+SHARED_STEPS = frozenset({"replace-key"})
+"""The steps that restart the neighbour's agents too, because the operator key belongs to the token."""
+
 SHARED_FINDINGS = frozenset({"machines-pending-approval", "secret-not-rotated"})
 """The findings that a step may cause in the neighbour too, until it has ended.
 
@@ -68,7 +71,7 @@ class Neighbour:
         watch = asyncio.create_task(self._first_problems())
         try:
             yield
-            if watch.done() and SHARED_FAULTS.isdisjoint((move.name, move.fault)):
+            if watch.done() and (SHARED_FAULTS | SHARED_STEPS).isdisjoint((move.name, move.fault)):
                 raise Violation(f"neighbour_is_unchanged: its status has shown {watch.result()}")
         finally:
             watch.cancel()

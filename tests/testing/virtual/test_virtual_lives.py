@@ -115,7 +115,7 @@ def test_two_laptops_recover_a_cluster_with_a_database(runner):
 
 
 def test_an_earlier_backup_is_restored_after_the_operator_key_is_replaced(runner):
-    result = play_virtual(runner, 1, moves("backup:1 replace-key:1 restore-in-place:1"))
+    result = play_virtual(runner, 1, moves("backup:1 replace-key:1 restore-in-place:1"), has_neighbour=True)
     assert not result.failure, result.describe()
 
 

@@ -1,4 +1,4 @@
-"""The step that ends an administrator's access. Play it without a neighbour, and without the condition `team`."""
+"""The step that ends an administrator's access. Play it without the condition `team`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from kairos_app.cli.renew_config import config_with_operator
 from kairos_core import Identity, PeerId
 from kairos_testing.agents import CONFIG
 from kairos_testing.fleets import KEY_FILE
+from kairos_testing.lab import Output
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host
 from kairos_testing.lifecycle.model import Violation
@@ -18,7 +19,10 @@ _SEAL_TIME = 25.0
 
 
 async def replace_key(world: World) -> None:
-    """The operator replaces the key. The machines have no SSH, so their files are changed by hand."""
+    """The operator replaces the key. The machines have no SSH, so their files are changed by hand.
+
+    The key and the secret belong to the token, so a neighbour's machines need the new key too.
+    """
     await world.terminal.run("operator", "create", "--replace")
     phrase = world.laptop.machine.path(KEY_FILE).read_text()
     key = Identity(parse_phrase(phrase))
@@ -30,6 +34,10 @@ async def replace_key(world: World) -> None:
     masters = await world.masters()
     for host in sorted(world.hosts.values(), key=lambda each: each not in masters):
         await _switch(world, host, key.peer_id)
+    if world.shares_token:
+        await _require_refusal_for_neighbour(world, masters[0], phrase)
+        for host in world.neighbours:
+            await _switch(world, host, key.peer_id)
     await _adopt_on(world, masters[0], phrase)
     _edit(world.laptop, CLUSTER_FILE, key.peer_id)
     await _switch(world, world.laptop, key.peer_id)
@@ -71,8 +79,26 @@ async def _adopt_on(world: World, master: Host, phrase: str) -> None:
         return bool(state) and all(row["can_follow"] for row in state["members"] if row["name"] in world.hosts)
 
     await world.until("the master knows that all machines trust the new key", have_switched)
-    world.terminal.note(f"  {master.name}$ kairos operator adopt --yes")
-    words = ("kairos", "operator", "adopt", "--yes")
-    done = await master.machine.run(*words, env={"KAIROS_OPERATOR_KEY": phrase.strip()}, check=False, timeout=300)
+    done = await _run_adopt(world, master, phrase)
     if done.code:
         raise Violation(f"`kairos operator adopt` has failed on {master.name}: {done.stderr}")
+
+
+async def _require_refusal_for_neighbour(world: World, master: Host, phrase: str) -> None:
+    """Raise Violation unless the command refuses to lock out a neighbour that still has the former key."""
+
+    async def sees_neighbour() -> bool:
+        state = await master.get("members")
+        rows = [row for row in state["members"] if row["is_alive"] and not row["is_bridge"]] if state else []
+        return len(rows) >= len(world.hosts) + len(world.neighbours)
+
+    await world.until("the master has heard from the neighbour", sees_neighbour)
+    done = await _run_adopt(world, master, phrase)
+    if not done.code or "would lock out" not in done.stderr:
+        raise Violation(f"`kairos operator adopt` should refuse to lock out the neighbour: {done.stdout}{done.stderr}")
+
+
+async def _run_adopt(world: World, master: Host, phrase: str) -> Output:
+    world.terminal.note(f"  {master.name}$ kairos operator adopt --yes")
+    words = ("kairos", "operator", "adopt", "--yes")
+    return await master.machine.run(*words, env={"KAIROS_OPERATOR_KEY": phrase.strip()}, check=False, timeout=300)
