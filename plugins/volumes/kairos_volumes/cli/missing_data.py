@@ -26,17 +26,16 @@ ARRIVAL_TIME = 30.0
 def name_missing_data(client: VolumeClient, volumes: Sequence[Document], source: Source) -> None:
     """Print how to restore each volume that has lost its data. Nothing is restored: a disk may be only unmounted."""
     progress = Progress(ARRIVAL_TIME)
-    unchecked = []
+    unchecked: dict[str, list[str]] = {}
     for volume in filter(_is_in_use, volumes):
         try:
             _check(client, volume, source, progress)
-        except NotFoundError:  # the agent or bridge is older
-            return
         except ControlError as error:
-            if not is_unknown_request(error):
-                unchecked.append(volume["claim"])
-    if unchecked:
-        note = f"Could not check whether these volumes have their data: {', '.join(unchecked)}. See: kairos volume list"
+            is_older = isinstance(error, NotFoundError) or is_unknown_request(error)
+            advice = "That needs a newer Kairos, so check their files" if is_older else "See: kairos volume list"
+            unchecked.setdefault(advice, []).append(volume["claim"])
+    for advice, claims in unchecked.items():
+        note = f"Could not check whether these volumes have their data: {', '.join(claims)}. {advice}"
         click.echo(printable(note), err=True)
 
 
