@@ -118,6 +118,7 @@ async def cluster(tmp_path, monkeypatch):
     monkeypatch.setattr(cache_of(host), "connect", lambda: cluster.api)
     monkeypatch.setattr(Follower, "_follow", lambda *_: asyncio.Future())
     monkeypatch.setattr(master, "REST", 0)
+    monkeypatch.setattr(master, "RESTS", 0)
     records = {}
     for member in (host.me, OTHER):
         labels = {"kubernetes.io/hostname": f"host-of-{member.node}"}
@@ -250,6 +251,7 @@ async def test_only_the_directory_of_a_released_volume_is_deleted(cluster):
         {"status": {"phase": "Bound"}},
         {"spec": {"persistentVolumeReclaimPolicy": "Retain"}},
         {"spec": {"local": {"path": "/srv/other"}}},
+        {"spec": {"claimRef": {"uid": None}}},
         {"metadata": {"deletionTimestamp": "2020-01-01T00:00:00Z"}},
         {"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": "other"}}},
     ],

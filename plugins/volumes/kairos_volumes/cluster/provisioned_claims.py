@@ -26,6 +26,6 @@ def is_released(volume: Object) -> bool:
         (volume["metadata"].get("annotations") or {}).get(PROVISIONED_BY) == PROVISIONER
         and volume.get("status", {}).get("phase") == "Released"
         and volume["spec"].get("persistentVolumeReclaimPolicy") == "Delete"
-        and "claimRef" in volume["spec"]
+        and "uid" in volume["spec"].get("claimRef", {})  # without it, the phase is stale: it waits for a new claim
         and "deletionTimestamp" not in volume["metadata"]
     )

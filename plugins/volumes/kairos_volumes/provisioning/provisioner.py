@@ -99,7 +99,7 @@ class Provisioner:
         name = volume["metadata"]["name"]
         reference = volume["spec"]["claimRef"]
         claim = await self._api.get("PersistentVolumeClaim", reference["namespace"], reference["name"])
-        if claim is not None and claim["metadata"]["uid"] == reference.get("uid"):
+        if claim is not None and claim["metadata"]["uid"] == reference["uid"]:
             return True
         if path_of(volume) != str(ROOT / name):
             raise OperationError(f"Kairos deletes only {ROOT / name}. Delete the data and this volume yourself")
