@@ -10,6 +10,7 @@ import pytest
 from kairos_fleet.backup import earlier, masters
 from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.policy import RECENT
+from kairos_fleet.backup.record import Listed
 from kairos_fleet.cli import lost_backups
 from kairos_fleet.routes import _document
 
@@ -107,6 +108,10 @@ async def test_a_removal_waits_only_while_a_master_is_fetching_and_names_what_is
     heir["role"] = "worker"  # any member can publish that field
     assert next(lost_backups.describe_backups(client, loss)).endswith(f"no other online machine has them: {ids}")
     lost_backups.wait_for_master(client, loss)
+
+    assert "earlier ones" not in " ".join(lost_backups.describe_backups(client, loss))
+    answers["backups"] = {"backups": [_document(Listed(new, ()))]}  # the machine is offline
+    assert "It may have earlier ones too" in " ".join(lost_backups.describe_backups(client, loss))
 
 
 def test_a_removal_stops_if_the_backups_cannot_be_checked() -> None:

@@ -28,6 +28,8 @@ def describe_backups(client: ApiClient, loss: Loss) -> Iterator[str]:
         yield "Those that have expired, or for which the master has no room, will be LOST."
         return
     yield _lost_line(lost, backups)
+    if not any(each.copies for each in lost):  # the ledger has only the newest backup of each machine
+        yield "It may have earlier ones too, which only it can list. To see them, start it, and run: kairos backup list"
     if warning := last_backup_warning(backups, peer):
         yield warning
     elif any(each.copies for each in lost):

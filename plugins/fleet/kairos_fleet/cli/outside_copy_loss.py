@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.cli.loss_handlers import warning_if_unchecked
 from kairos_app.cli.output import printable
-from kairos_core import KairosError
 from kairos_core.interfaces.loss import Loss, LossHandler
 from kairos_fleet.definition.copies import SETTINGS, ExpectedCopy, read_copies
 from kairos_fleet.offsite.advice import how_to_continue, title_of
@@ -18,15 +19,10 @@ class OutsideCopyLossHandler(LossHandler):
     """Names each copy that no other machine writes, and how to continue it."""
 
     def plan(self, loss: Loss) -> None:
-        try:
+        with warning_if_unchecked("Whether it writes the outside copy"), suppress(NotFoundError):  # no such plugin
             rows = ApiClient(loss.api).get("backups").get("offsite", {}).get("writers", ())
-        except NotFoundError:  # the agent lacks the plugin
-            return
-        except KairosError as error:
-            click.echo(printable(f"Whether it writes the outside copy could not be checked: {error}"), err=True)
-            return
-        for line in ending_copies([copy for row in rows for copy in read_copies([row])], loss.peer):
-            click.echo(printable(line))
+            for line in ending_copies([copy for row in rows for copy in read_copies([row])], loss.peer):
+                click.echo(printable(line))
 
 
 def ending_copies(writers: Sequence[ExpectedCopy], peer: str) -> list[str]:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
+from kairos_app.cli.loss_handlers import warning_if_unchecked
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, keep_old_names
@@ -22,13 +24,9 @@ _Row = Mapping[str, Any]
 
 def describe_loss(loss: Loss) -> None:
     """Name the images that only this machine holds."""
-    try:
+    rows: list[_Row] = []
+    with warning_if_unchecked("The pushed images that it may hold"), suppress(NotFoundError):  # no such plugin
         rows = _held_only_by(ApiClient(loss.api), loss.peer)
-    except NotFoundError:  # the agent lacks the plugin
-        return
-    except ControlError as error:
-        click.echo(printable(f"The pushed images that it may hold could not be checked: {error}"), err=True)
-        return
     copying = [row for row in rows if row["copying"] and loss.will_save]
     if lost := [row for row in rows if row not in copying]:
         click.echo(f"These pushed images will be LOST, because only it holds them: {_names(lost)}")
