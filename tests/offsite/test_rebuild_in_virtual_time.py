@@ -363,11 +363,17 @@ async def promote_a_drill_from_before_a_theft(lab):
     await old.kairos("notify", "add", present.url, "--name", "pager", "--format", "json")
     await old.kairos("notify", "remove", "chat")
     await old.until_written("datastore", old.back_up())
+    start = len(old.s3.changes())
+    await old.until_written("datastore", old.back_up())
     await burn(old)
+    [newest] = {
+        each.name for each in old.s3.changes(start) if "/datastore/" in each.name and each.name.endswith(".age")
+    }
+    await old.provider.run(sys.executable, "-c", DELETE, f"s3://{BUCKET}", old.s3.endpoint, newest, env=old.environment)
     sent = {hook: len(hook.messages()) for hook in (stolen, removed, present)}
 
     new = await successor(old, "new")
-    await restore(new, "--backup", earlier, "--drill")
+    assert "Not restored: the changes in the damaged backup" in await restore(new, "--backup", earlier, "--drill")
     assert "the drill has left out: p2p.backup.mirror" in await restore(new, "--backup", earlier)
     await asyncio.sleep(60)
     assert [hook for hook, count in sent.items() if len(hook.messages()) > count] == [present]

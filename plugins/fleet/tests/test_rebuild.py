@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_fleet.definition import network_setup
 from kairos_fleet.definition.network_setup import NetworkSetup
+from kairos_fleet.keys import theft
 from kairos_fleet.offsite.rebuild_tasks import task_to_sign, verify_task
 from kairos_fleet.offsite.setup_files import PluginFile, files_of, files_to_copy, next_spans
 from kairos_fleet.recovery import old_setup, outside
@@ -96,6 +97,15 @@ def test_an_earlier_backup_gives_no_removed_guest_or_colleague_access_again():
     setup.keep_revocations_of(backup_of(old))
     setup.sign()
     assert (new.book.of("guest"), new.book.signed_values()) == ({}, {"access/one": {"revoked": True}})
+
+
+def test_an_earlier_backup_does_not_forget_that_a_revoked_master_has_the_keys():
+    old, new = network(b"old"), network(b"new")
+    setup = old_setup.OldSetup(new, backup_of(old), "kairos")
+    old.set_value(f"{theft.PREFIX}peer", {"name": "pi-1", "uid": "uid"})
+    setup.keep_revocations_of(backup_of(old))
+    setup.sign()
+    assert theft.revoked_holders(new.book.signed_values(theft.PREFIX), "uid") == ["pi-1"]
 
 
 def test_a_members_large_or_binary_values_displace_no_others(monkeypatch):

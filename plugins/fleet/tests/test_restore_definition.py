@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.apply.layers import Layer, Selector
+from kairos_fleet.client.settings import FormerKeyError
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.recovery import definition as restore_definition
@@ -12,7 +13,7 @@ from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.summary import Status
 
 from kairos_app.doctor.partial_config import SettingText
-from kairos_core import Identity, Snapshot
+from kairos_core import ControlError, Identity, Snapshot
 
 MASTER = Identity(bytes(32)).peer_id
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.0", kind="sqlite", cluster_uid="uid", node_name="boss")
@@ -77,6 +78,29 @@ def test_the_plan_says_if_the_outside_copy_ends_or_changes(monkeypatch, now, the
     source = SimpleNamespace(targets={SETTINGS: {"text": then}}, snapshot=None)
     _, *lines = Rollback(SimpleNamespace(client=None, signer=object()), source).plan()
     assert [effect in line for line in lines] == ([True] if effect else [])
+
+
+def restore_with_unreadable_settings(monkeypatch, now, then):
+    def open_layers(*_):
+        raise FormerKeyError("the settings are encrypted for a former operator key")
+
+    client = SimpleNamespace(definition={"uid": "uid"}, orders=dict, machines=list, summaries=list)
+    monkeypatch.setattr(restore_definition, "RolloutClient", lambda _: client)
+    monkeypatch.setattr(restore_definition, "open_layers", open_layers)
+    monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={SETTINGS: now}))
+    said = []
+    session = SimpleNamespace(client=None, signer=object(), staged_version="", say=said.append)
+    rollback = Rollback(session, SimpleNamespace(targets={SETTINGS: then}, snapshot=None))
+    rollback.order("origin", MASTER)
+    rollback.require_settings()
+    return said
+
+
+def test_a_restore_fails_at_its_end_only_if_the_unreadable_settings_differ_from_the_present_ones(monkeypatch):
+    with pytest.raises(ControlError, match=r"without the applied settings of its backup: .*former operator key"):
+        restore_with_unreadable_settings(monkeypatch, {"sha256": "new"}, {"sha256": "old"})
+    [remark] = restore_with_unreadable_settings(monkeypatch, {"sha256": "old"}, {"sha256": "old"})
+    assert remark.startswith("The applied settings stay as they are")
 
 
 def restore_during_upgrade(monkeypatch, status, *, staged=SNAPSHOT.version, is_old_backup=False, begins_late=False):

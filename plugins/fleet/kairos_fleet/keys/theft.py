@@ -26,3 +26,9 @@ def describe(names: Sequence[str]) -> str:
     """Return what these revoked machines can still do."""
     listed = clean(", ".join(names), 300)
     return f"whoever has the revoked {listed} has the keys of the CA, and is an admin wherever the API can be reached"
+
+
+def describe_restore(names: Sequence[str]) -> str:
+    """Say that a restore or a rebuild does not lock these revoked machines out."""
+    advice = f"If it was stolen, start again with an empty cluster: {NEW_CLUSTER}"
+    return f"A restore keeps the cluster's keys: {describe(names)}. {advice}"

@@ -72,6 +72,7 @@ class Rollback:
         targets = source.targets if session.signer and self._client.definition else None
         self._settings = None if targets is None else targets.get(SETTINGS, {})
         self._orders: list[Order] = []
+        self._settings_error = ""
         # Read now, together with the definition: a rollout may complete while the operator reads the plan.
         self._ends_rollouts = ends_rollouts
         self._ended = self._rollouts_in_progress() if ends_rollouts else {}
@@ -186,6 +187,16 @@ class Rollback:
                 self._session.say(
                     f"The applied settings stay as they are, because those of the backup cannot be read: {error}."
                 )
+                if self._settings != self.current.settings or self._is_unfinished(SETTINGS):
+                    self._settings_error = str(error)
+
+    def require_settings(self) -> None:
+        """Raise ControlError if the plan has promised the backup's settings, and `order` could not read them."""
+        if self._settings_error:
+            raise ControlError(
+                f"the cluster runs, but without the applied settings of its backup: {self._settings_error}. "
+                "To set them again: kairos apply FILE"
+            )
 
     def follow(self) -> None:
         """Show the progress of the restore's rollouts until they have ended."""

@@ -17,6 +17,7 @@ from kairos_fleet.client.rebuild_tasks import run_task
 from kairos_fleet.client.transfers import DownloadPrinter
 from kairos_fleet.definition.network_setup import NetworkSetup
 from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.keys import theft
 from kairos_fleet.offsite.setup_files import PluginFile, files_of
 from kairos_fleet.recovery.outside import operator_keys
 from kairos_fleet.restore import accounts
@@ -143,7 +144,7 @@ class OldSetup:
 
 def _is_about_access(order: Order) -> bool:
     if order.kind == _VALUE:
-        return order.subject.startswith(accounts.PREFIX) or grants_access(order.subject)
+        return order.subject.startswith((accounts.PREFIX, theft.PREFIX)) or grants_access(order.subject)
     return order.kind == _GUEST
 
 

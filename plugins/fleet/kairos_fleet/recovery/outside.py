@@ -124,6 +124,17 @@ def newest_of(index: Index) -> Found:
     return Found(index, entries_of(index)[0])
 
 
+def later_backups(index: Index, chosen: Found) -> list[Found]:
+    """Return the backups of a copy that are later than `chosen`, the newest first.
+
+    Within one copy, the order of its index counts, because a clock may have been wrong.
+    """
+    backups = _backups([index])
+    if index is chosen.index:
+        return backups[: backups.index(chosen)]
+    return [each for each in backups if each.uid == chosen.uid and each.entry.time > chosen.entry.time]
+
+
 def find_backup(place: Destination, wanted: str | None, scope: str, running: str = "") -> Found:
     """Read the indexes of a copy, and choose a backup. See `choose_backup`. Raises KairosError."""
     copies = read_copies(place)
@@ -146,7 +157,7 @@ def download_backup(place: Destination, found: Found, path: Path) -> None:
     except DamagedFileError as error:
         others = [each for each in _backups([found.index]) if each.entry != found.entry]
         advice = f". To restore another backup, add --backup with its ID:{_listing(others)}" if others else ""
-        raise FleetError(f"{str(error).rstrip('.')}{advice}") from None
+        raise DamagedFileError(f"{str(error).rstrip('.')}{advice}") from None
 
 
 def choose_backup(  # noqa: PLR0913 - the first four are released

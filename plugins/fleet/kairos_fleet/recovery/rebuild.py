@@ -28,19 +28,23 @@ from kairos_core.interfaces.loss import Rebuild, Recovery
 from kairos_fleet.apply.layers import Layer, Selector, is_below, merge, stack
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options
-from kairos_fleet.errors import FleetError
+from kairos_fleet.definition.network_setup import NetworkSetup
+from kairos_fleet.errors import FleetError, disk_errors
+from kairos_fleet.keys import theft
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
 from kairos_fleet.recovery.choices import Machine, choose_target
 from kairos_fleet.recovery.colleagues import Colleagues
 from kairos_fleet.recovery.database import NO_OBJECTS, require_support
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.old_setup import OldSetup
-from kairos_fleet.recovery.outside import Copies, Found, download_backup, newest_of
+from kairos_fleet.recovery.outside import Copies, Found, download_backup, later_backups, newest_of
 from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
 from kairos_fleet.recovery.restore import Choice, restore_cluster
 from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines
+from kairos_sdk.errors import OutageError
 from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.store import DamagedFileError
 from kairos_sdk.offsite_settings import SECTION
 
 _KEPT_OPTIONS = ("destination", "keep_all", "volumes", "limit_mbit")
@@ -51,6 +55,11 @@ _NOT_IN_A_DRILL = ("p2p.backup.mirror", "kubevip")
 _OLDER_BACKUP = (
     "pushed images, notifications, DNS names, HTTPS and WireGuard guests, because a backup of Kairos 0.4.0 or earlier "
     "lacks them. Set up yours again"
+)
+
+_LOST_REVOCATIONS = (
+    "the changes in the damaged backup {}. If you removed a guest, a colleague or a notification just before it, "
+    "remove that again"
 )
 
 
@@ -69,13 +78,6 @@ class Request:
 def read_state(client: ApiClient) -> RebuildState | None:
     """Return the state of this cluster's last rebuild, if it has had one. Raises KairosError."""
     return RebuildState.from_json(Signer.signed_values(client, PREFIX).get(client.status()["network_id"]))
-
-
-def _is_later(newest: Found, chosen: Found) -> bool:
-    """Within one copy, the order of its index counts, because a clock may have been wrong."""
-    if newest.index is chosen.index:
-        return newest.entry != chosen.entry
-    return newest.entry.time > chosen.entry.time
 
 
 class Rebuilder:
@@ -105,8 +107,7 @@ class Rebuilder:
             self._rehearse_without_database()
             return
         choice = replace(self._request.choice, backup=str(self._path), new_network=self)
-        restore_cluster(self._client, choice, self._request.options)
-        self._finish()
+        restore_cluster(self._client, choice, self._request.options, lambda _: self._finish())
 
     def resume(self) -> None:
         """Do what remains after the objects have returned. This also turns a drill into the real cluster."""
@@ -221,8 +222,7 @@ class Rebuilder:
             index = copies.setups.get(found.index.cluster_uid)
             # The cluster has several copies if it was rebuilt before.
             for newest in sorted(map(newest_of, copies.indexes), key=lambda each: each.entry.time):
-                if newest.uid == found.uid and _is_later(newest, found):
-                    self._keep_revocations(self._setup, copies, newest)
+                self._keep_revocations(self._setup, place, later_backups(newest.index, found))
         try:
             self._setup.deliver_files(place, index, master.peer)
         except KairosError as error:  # the objects and the volumes matter more
@@ -230,17 +230,27 @@ class Rebuilder:
         self._setup.sign()
         self._losses += self._setup.describe_losses()
 
-    def _keep_revocations(self, setup: OldSetup, copies: Copies, newest: Found) -> None:
-        say("Reading the newest backup too, for the guests, colleagues and notifications that have changed since.")
-        with tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
-            path = Path(directory, "backup.age")
+    def _keep_revocations(self, setup: OldSetup, place: Destination, later: Sequence[Found]) -> None:
+        """Take the revocations from the newest of these backups that can be read."""
+        if later:
+            say("Reading the newest backup too, for the guests, colleagues and notifications that have changed since.")
+        for found in later:
             try:
-                download_backup(copies.place, newest, path)
-                if later := BackupClient(self._client).read_setup(path):
-                    setup.keep_revocations_of(later)
-            except FleetError:
-                what = "later changes to guests, colleagues and notifications"
-                self._losses.append(f"{what}, because the backup {newest.entry.id} cannot be read")
+                if newer := self._read_setup(place, found):
+                    setup.keep_revocations_of(newer)
+                return
+            except OutageError:
+                raise  # each further backup would wait as long
+            except DamagedFileError:
+                self._losses.append(_LOST_REVOCATIONS.format(found.entry.id))
+            except FleetError as error:  # another attempt may read it
+                self._errors.append(f"the revocations in the backup {found.entry.id} are not restored: {error}")
+
+    def _read_setup(self, place: Destination, found: Found) -> NetworkSetup | None:
+        with disk_errors("use a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-backup-") as directory:
+            path = Path(directory, "backup.age")
+            download_backup(place, found, path)
+            return BackupClient(self._client).read_setup(path)
 
     def _finish(self) -> None:
         state = self._state
@@ -253,6 +263,8 @@ class Rebuilder:
         if not state.is_drill:
             self._start_copy(state)
         print_lines([f"Not restored: {each}" for each in self._losses])
+        if names := theft.revoked_holders(Signer.signed_values(self._client, theft.PREFIX), state.uid):
+            say(theft.describe_restore(names))
         if state.is_drill:  # a merge would replace the context of the live cluster
             click.echo("For kubectl, save the output of `kairos get-kubeconfig` in a file of its own.")
         else:

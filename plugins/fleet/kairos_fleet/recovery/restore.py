@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -109,10 +109,12 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
     )
 
 
-def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> AbsentMasters:
+def restore_cluster(
+    client: ApiClient, choice: Choice, options: Options, continue_with: Callable[[AbsentMasters], None] | None = None
+) -> AbsentMasters:
     """Show the plan of a restore, carry it out, and return the masters that have missed it. Raises KairosError.
 
-    A dry run exits after the plan.
+    A dry run exits after the plan. `continue_with` brings back the rest, which unreadable settings must not prevent.
     """
     session = Session(client, "restore the cluster", say)
     backup = choice.backup
@@ -122,7 +124,6 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> Abse
     session.check(restore=target.peer, origin=PROBE)
     if backup is None and (serving := [each.name for each in cluster.masters if each.alive and each.engine == "ready"]):
         raise ControlError(f"the cluster is running on {', '.join(serving)}. {_instead_of_a_restore(cluster)}")
-    had_several = len(cluster.master_peers) > 1
     is_same_cluster = True
     snapshot = None
     colleagues = Colleagues(session)
@@ -146,18 +147,23 @@ def restore_cluster(client: ApiClient, choice: Choice, options: Options) -> Abse
     absent = absent_masters(cluster, target)
     online = {each.peer for each in session.cluster.machines if each.alive}  # a master may have returned meanwhile
     absent = replace(absent, lost=set(absent.lost) - online)
-    if choice.new_network:  # the rebuild goes on, and gives its own advice
-        rollback.follow()
-        return absent
+    if not choice.new_network:  # a rebuild gives its own advice
+        _advise(session, cluster, is_same_cluster=is_same_cluster, is_external=is_external)
+    rollback.follow()
+    if continue_with:
+        continue_with(absent)
+    rollback.require_settings()
+    return absent
+
+
+def _advise(session: Session, before: Cluster, *, is_same_cluster: bool, is_external: bool) -> None:
     if not is_same_cluster:
         click.echo(f"{FETCH_KUBECONFIG} --replace")
-    elif set(session.cluster.master_peers) != set(cluster.master_peers):
+    elif set(session.cluster.master_peers) != set(before.master_peers):
         advise_on_kubeconfig(session)
-    if had_several:
-        count = len(cluster.master_peers) if is_external else 3
+    if len(before.master_peers) > 1:
+        count = len(before.master_peers) if is_external else 3
         click.echo(f"The restored cluster has one master now. To add more: kairos cluster grow --masters {count}")
-    rollback.follow()
-    return absent
 
 
 def _instead_of_a_restore(cluster: Cluster) -> str:

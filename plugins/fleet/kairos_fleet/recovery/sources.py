@@ -52,9 +52,12 @@ def restore_backup(request: Request) -> None:
     if is_rebuild:
         Rebuilder(request, Path(backup)).run()
         return
-    absent = restore_cluster(request.client, request.choice, request.options)
     recovery = Recovery(api=request.api, yes=request.options.yes, has_restored_objects=True)
-    recover(replace(recovery, lost=absent.lost, offline=absent.offline))
+
+    def restore_volumes(absent: AbsentMasters) -> None:
+        recover(replace(recovery, lost=absent.lost, offline=absent.offline))
+
+    restore_cluster(request.client, request.choice, request.options, restore_volumes)
 
 
 def restore_outside_copy(request: Request, place: Destination, wanted: str | None) -> None:
@@ -128,12 +131,15 @@ def _restore_in_place(request: Request, copies: Copies, found: Found, *, is_repl
         if older := older_writers(request.client):
             raise ControlError(_OLDER_WRITERS.format(", ".join(older)))
         choice = replace(choice, force=True)  # the backup has another UID, but is from this cluster's file
+
+    def restore_volumes(absent: AbsentMasters) -> None:
+        if is_replacement:  # the network's ledger may have been lost with its machines
+            click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
+        _recover(request, copies, found, found.earlier_time, absent)
+
     with _downloaded(copies, found) as path:
         choice = replace(choice, backup=str(path), release=OutsideRelease.of_backup(copies, found, path))
-        absent = restore_cluster(request.client, choice, request.options)
-    if is_replacement:  # the network's ledger may have been lost with its machines
-        click.echo("Images, notifications, DNS names, HTTPS and WireGuard guests return only in a new network.")
-    _recover(request, copies, found, found.earlier_time, absent)
+        restore_cluster(request.client, choice, request.options, restore_volumes)
 
 
 def _recover(request: Request, copies: Copies, found: Found, time: int | None, absent: AbsentMasters) -> None:

@@ -74,12 +74,7 @@ def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
     # Kairos 0.6.0 has not recorded which cluster's keys a revoked machine had.
     unrecorded = (row["peer"] for row in holders if row["peer"] in revocations and row["peer"] not in records)
     names = [*theft.revoked_holders(records, uid), *(str(revocations[peer].body.get("name")) for peer in unrecorded)]
-    if not names:
-        return []
-    return [
-        f"- A restore keeps the cluster's keys: {theft.describe(names)}. If it was stolen, start again with an empty "
-        f"cluster: {theft.NEW_CLUSTER}"
-    ]
+    return [f"- {theft.describe_restore(names)}"] if names else []
 
 
 def finish(session: Session, result: str, timeout: float) -> None:
