@@ -6,6 +6,7 @@ Source: docs.k3s.io, "Air-Gap Install": k3s imports the archives in <data-dir>/a
 from __future__ import annotations
 
 import contextlib
+import filecmp
 import hashlib
 import os
 import threading
@@ -83,7 +84,8 @@ def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Ev
 def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, stopped: threading.Event) -> None:
     """Copy an image archive to the k3s import directory. Delete any archive that Kairos copied for another release.
 
-    An archive of the same name that the administrator put there is kept. Raises EngineError.
+    An archive of the same name that the administrator put there is kept. It may be left from an earlier k3s, so a new
+    installation gets this one beside it. Raises EngineError.
     """
     directory = f"{data_directory}/{IMPORTS}"
     first = f"{directory}/{archive.name}"
@@ -91,6 +93,8 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
     path = disk.path(first)
     with _import_errors(archive, path):
         if path.exists() and ours != first:
+            if _is_new_installation(data_directory, disk) and not filecmp.cmp(archive, path):
+                copy_further_images(archive, data_directory, disk, assets, stopped)
             return
         copy = current_copy(archive, path)
         if copy is None:
@@ -102,6 +106,10 @@ def copy_images(archive: Path, data_directory: str, disk: Disk, assets: Assets, 
         disk.remember(images=target)
     if ours and ours != target:
         disk.remove(ours)
+
+
+def _is_new_installation(data_directory: str, disk: Disk) -> bool:
+    return not disk.state().service and not any(disk.path(f"{data_directory}/agent/containerd").glob("*"))
 
 
 def copy_further_images(

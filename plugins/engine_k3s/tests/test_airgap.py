@@ -143,6 +143,22 @@ def test_an_image_archive_from_the_administrator_is_not_overwritten(release: Pat
     assert disk.state().images == ""
 
 
+@pytest.mark.parametrize(
+    ("content", "has_run", "is_added"), [(b"older", False, True), (b"images", False, False), (b"older", True, False)]
+)
+def test_an_archive_from_before_a_removal_does_not_keep_the_images_from_a_new_k3s(
+    release: Path, tmp_path: Path, content: bytes, has_run: bool, is_added: bool
+) -> None:
+    disk = Disk(HOME, tmp_path / "root")
+    theirs = disk.path(f"{DATA}/agent/images/{IMAGES}")
+    theirs.parent.mkdir(parents=True)
+    theirs.write_bytes(content)
+    if has_run:
+        disk.path(f"{DATA}/agent/containerd/io.containerd.content.v1.content").mkdir(parents=True)
+    install(archived(release, IMAGES, b"images"), disk)
+    assert [each.read_bytes() for each in theirs.parent.glob("kairos-*")] == ([b"images"] if is_added else [])
+
+
 def test_a_damaged_image_archive_is_rejected(release: Path, tmp_path: Path) -> None:
     disk = Disk(HOME, tmp_path / "root")
     add_sum(release, IMAGES, "0" * 64)
