@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from kairos_core import (
     Certificates,
@@ -23,12 +21,10 @@ from kairos_core import (
     NodePlan,
     Preview,
     SecretStr,
-    ServiceSettings,
     Severity,
     with_server,
 )
 from kairos_core.interfaces.cluster_settings import ClusterSettings
-from kairos_engine_k0s.arguments import hardware_setting, parse_arguments
 from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
@@ -38,9 +34,8 @@ from kairos_engine_k0s.binary import (
     program_version,
 )
 from kairos_engine_k0s.certificates import K0sCertificates, is_kubelet_locked_out
-from kairos_engine_k0s.cluster_settings import K0sClusterSettings
 from kairos_engine_k0s.configuration import spec_of
-from kairos_engine_k0s.continuity import as_running, controller_facts, has_new_worker_config, worker_config
+from kairos_engine_k0s.continuity import controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
@@ -50,34 +45,31 @@ from kairos_engine_k0s.launch import (
     HOME,
     KUBELET_CONFIG,
     Launch,
-    block_of,
-    launch_of,
     launch_on,
     parsed_yaml,
 )
+from kairos_engine_k0s.launch_builder import LaunchBuilder
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
-from kairos_engine_k0s.membership import check_cluster, check_data, has_new_token, rejoin_advice, rejoin_token
+from kairos_engine_k0s.membership import has_new_token, rejoin_advice
 from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
-from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options, with_reserve
+from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.teardown import tear_down
 from kairos_engine_k0s.tokens import format_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader, mirror_scope
 from kairos_engine_k0s.users import create_users, examine_users
-from kairos_sdk.engine.data_mounts import DataMounts, require_unmoved
+from kairos_sdk.engine.data_mounts import DataMounts
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.dual_stack import keep_ipv6_default_route
 from kairos_sdk.engine.foreign import (
     Intent,
     examine_foreign,
-    is_self_contained,
     refuse_foreign,
     refuse_running_neighbor,
 )
-from kairos_sdk.engine.hardware_flags import HardwareFlags
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
 from kairos_sdk.host.blocking import finish_in_thread
@@ -86,13 +78,10 @@ from kairos_sdk.service.arguments import argument_value, encode_arguments, with_
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.detection import detect_supervisor
 from kairos_sdk.service.engine_service import SupervisedService
-from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk, DiskState
 from kairos_sdk.service.supervisor import Supervisor
 
 _log = logging.getLogger(__name__)
-
-_Block = TypeVar("_Block", bound=ServiceSettings)
 
 
 class K0sEngine(Engine):
@@ -113,18 +102,17 @@ class K0sEngine(Engine):
         root: Path = Path("/"),
         supervisor: Supervisor | None = None,
     ) -> None:
-        self._controller = controller or ControllerSettings()
-        self._worker = worker or WorkerSettings()
         self._root = root
         self._disk = Disk(HOME, root)
         self._reserve = MemoryReserve(self._disk, HOME, reserve)
+        self._builder = LaunchBuilder(
+            self._disk, controller or ControllerSettings(), worker or WorkerSettings(), self._reserve
+        )
         self._supervisor = supervisor or detect_supervisor(HOME, root)
         self._changing = asyncio.Lock()
         self._health = HealthChecker(self._supervisor, self._disk)
         self._issuer = Issuer(self._disk)
-        self._hardware = HardwareFlags(self._disk, HOME, hardware_setting)
         self._applied: tuple[NodePlan, Launch] | None = None
-        self._cluster = K0sClusterSettings(self._disk, lambda: self._controller)
         self._program = ""
         self._profile = ""  # the worker profile from which the service was written
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
@@ -139,8 +127,8 @@ class K0sEngine(Engine):
             await self._apply(plan)
 
     async def _apply(self, plan: NodePlan) -> None:
-        plan = self._with_database(plan)
-        lasting, launch = await asyncio.to_thread(self._checked_launches, plan)
+        plan = self._builder.with_database(plan)
+        lasting, launch = await asyncio.to_thread(self._builder.checked_launches, plan)
         self._profile = await asyncio.to_thread(cached_profile, self._disk, launch)
         marker = await asyncio.to_thread(self._reserve.for_plan(plan).files, kubelet_kubeconfig(launch))
         self._health.failure.forget()  # k0s may restart
@@ -158,9 +146,9 @@ class K0sEngine(Engine):
         if moved := await asyncio.to_thread(moved_kubeconfig, self._disk, launch, plan):
             await self._supervisor.stop(launch.service)  # pods keep running
             await finish_in_thread(self._disk.write, moved)
-        facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._controller)
+        facts = controller_facts(lasting, plan) if launch.is_controller else worker_config(self._builder.controller)
         sysctls = await asyncio.to_thread(keep_ipv6_default_route, self._disk, launch.spec.pod_ranges)
-        mounts = await asyncio.to_thread(self._mounts(launch).file)
+        mounts = await asyncio.to_thread(self._builder.mounts(launch).file)
         launch = replace(launch, mounts=mounts.path)
         later = (*launch.manifests, facts, *marker, *sysctls, mounts)
         has_news = await asyncio.to_thread(
@@ -179,17 +167,13 @@ class K0sEngine(Engine):
         self._tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         self._applied = (plan, launch)
         await converge_service(self._supervisor, self._disk, wanted)
-        own = parse_arguments(block_of(plan, self._controller, self._worker).args)
-        await finish_in_thread(self._hardware.note, launch.service, own)
+        await finish_in_thread(self._builder.note_hardware_flags, plan)
 
     async def missing_disk(self, plan: NodePlan) -> Finding | None:
         with suppress(EngineError, ValueError):  # `apply` reports an invalid plan
-            launch = await asyncio.to_thread(self._launch_of, showable(plan))
-            return await self._mounts(launch).obstacle(self._supervisor)
+            launch = await asyncio.to_thread(self._builder.launch, showable(plan))
+            return await self._builder.mounts(launch).obstacle(self._supervisor)
         return None
-
-    def _mounts(self, launch: Launch) -> DataMounts:
-        return DataMounts(self._disk, HOME, launch.needed_directories)
 
     async def status(self) -> EngineStatus:
         try:
@@ -255,7 +239,7 @@ class K0sEngine(Engine):
 
     def examine(self, plans: Sequence[NodePlan] = ()) -> Sequence[Finding]:
         program = find_program(self._root)
-        if program is None and self._controller.install.source is None:
+        if program is None and self._builder.controller.install.source is None:
             found = Finding(
                 "k0s",
                 Severity.WRONG,
@@ -269,39 +253,31 @@ class K0sEngine(Engine):
         users = []
         for plan in plans:
             with suppress(EngineError):  # an invalid plan has no requirements to check
-                launches.append(self._launch_of(showable(plan)))
+                launches.append(self._builder.launch(showable(plan)))
         with suppress(EngineError):  # only root can read the saved state
             if self._disk.state().service == "k0scontroller":
                 users = [examine_users(self._disk, launch) for launch in launches if launch.is_controller][:1]
         memory = self._examine_reserve(launches)
-        mounts = self._mounts(launches[0]).examine() if launches else ()
+        mounts = self._builder.mounts(launches[0]).examine() if launches else ()
         return found, *users, *check_kernel(self._root, {}), *memory, *mounts, examine_launches(self._disk, launches)
 
     async def foreign_kubernetes(self, plans: Sequence[NodePlan] = ()) -> Finding | None:
-        return await asyncio.to_thread(examine_foreign, self._root, "k0s", self._intents(plans))
-
-    def _intents(self, plans: Sequence[NodePlan]) -> Iterator[Intent]:
-        for plan in plans:
-            with suppress(EngineError):  # `apply` reports an invalid plan
-                yield self._intent(plan, self._launch_of(showable(plan)))
-
-    def _intent(self, plan: NodePlan, launch: Launch) -> Intent:
-        block = self._controller if plan.role.is_master else self._worker
-        is_users = is_self_contained(plan) and block.enabled
-        return Intent("k0s", launch.data_directory, launch.service if is_users else "")
+        return await asyncio.to_thread(examine_foreign, self._root, "k0s", self._builder.intents(plans))
 
     def _examine_reserve(self, launches: Sequence[Launch]) -> Sequence[Finding]:
         installed = self._disk.installed_service()
         launch = next((each for each in launches if each.service == installed), None)
         if launch is None:
             return ()
-        return examine_reserve(launch, self._reserve, kubelet_options(self._disk, launch, self._controller.config))
+        return examine_reserve(
+            launch, self._reserve, kubelet_options(self._disk, launch, self._builder.controller.config)
+        )
 
     def preview(self, plan: NodePlan) -> Preview:
         program = find_program(self._root) or PLACES[0]
-        launch = self._launch_of(showable(plan))
+        launch = self._builder.launch(showable(plan))
         files = self._supervisor.files(launch.definition, program)
-        return preview_of(launch, (self._controller, self._worker), program, files)
+        return preview_of(launch, (self._builder.controller, self._builder.worker), program, files)
 
     async def service(self) -> SupervisedService | None:
         service = await asyncio.to_thread(
@@ -316,11 +292,11 @@ class K0sEngine(Engine):
         return ()
 
     def arguments(self) -> SecretStr:
-        return encode_arguments(self._controller, self._worker, also=("config",))
+        return encode_arguments(self._builder.controller, self._builder.worker, also=("config",))
 
     def use_arguments(self, arguments: SecretStr) -> None:
-        self._controller = with_arguments(self._controller, arguments)
-        self._worker = with_arguments(self._worker, arguments)
+        self._builder.controller = with_arguments(self._builder.controller, arguments)
+        self._builder.worker = with_arguments(self._builder.worker, arguments)
 
     async def describe_node(self) -> dict[str, object]:
         return await self._health.node.describe()
@@ -348,15 +324,15 @@ class K0sEngine(Engine):
         return [self._disk.path(name) for name in (top, f"{top}/containerd", f"{top}/kubelet")]
 
     def cluster_settings(self) -> ClusterSettings:
-        return self._cluster
+        return self._builder.cluster
 
     def datastore(self) -> Datastore:
         from kairos_engine_k0s.datastore import K0sDatastore  # noqa: PLC0415 - keeps the agent's start fast
 
         def prepare(plan: NodePlan) -> Launch:
-            launch = self._launch_of(plan)
+            launch = self._builder.launch(plan)
             refuse_foreign(self._root, Intent("k0s", launch.data_directory))
-            self._mounts(launch).require()
+            self._builder.mounts(launch).require()
             self._find_or_install()
             return launch
 
@@ -369,69 +345,19 @@ class K0sEngine(Engine):
         return self._applied[0].datastore is not None or not (launch.spec.has_etcd or launch.spec.has_sqlite)
 
     def upgrader(self) -> K0sUpgrader:
-        arguments = (*self._controller.in_force.args, *self._worker.in_force.args)
-        mirror = partial(mirror_scope, self._controller.config, self._disk)
+        arguments = (*self._builder.controller.in_force.args, *self._builder.worker.in_force.args)
+        mirror = partial(mirror_scope, self._builder.controller.config, self._disk)
         return K0sUpgrader(self._disk, HOME, arguments=arguments, mirror=mirror)
 
     def _find_or_install(self) -> str:
         program = find_program(self._root)
         if program is not None:
             return program
-        if self._controller.install.source is None:
+        if self._builder.controller.install.source is None:
             raise EngineError(MISSING)
-        installed = install_program(self._controller.install.source, self._root)
+        installed = install_program(self._builder.controller.install.source, self._root)
         self._disk.remember(program=installed)
         return installed
-
-    def _with_database(self, plan: NodePlan) -> NodePlan:
-        """Return the plan with the cluster's database, if this master has only inherited that."""
-        if plan.role.is_master and plan.datastore is None:
-            return replace(plan, datastore=self._cluster.missing_database())
-        return plan
-
-    def _launch_of(self, plan: NodePlan) -> Launch:
-        plan = self._with_database(plan)
-        inherits = plan.role.is_master and bool(self._cluster.inherited)
-        controller = self._cluster.of_controller() if inherits else self._controller
-        worker = self._worker
-        if plan.role.is_master:
-            controller = self._with_hardware_flags(controller, "k0sworker", worker)
-        else:
-            worker = self._with_hardware_flags(worker, "k0scontroller", controller)
-        launch = launch_of(plan, controller, worker, self._disk.read)
-        kubelet = kubelet_options(self._disk, launch, self._controller.config)
-        launch = with_reserve(launch, self._reserve.for_plan(plan), kubelet)
-        if inherits:
-            launch = as_running(self._disk, launch)
-        if launch.no_proxy is None:
-            return launch
-        return replace(launch, no_proxy=(*node_networks(plan.attachment), *launch.no_proxy))
-
-    def _with_hardware_flags(self, section: _Block, other_service: str, other: ServiceSettings) -> _Block:
-        """Add the flags for its hardware that this machine would lose with a change of its role."""
-        own = parse_arguments(section.in_force.args)
-        kept = self._hardware.kept(other_service, parse_arguments(other.in_force.args), own)
-        if not kept or section.in_force.replace_args:
-            return section
-        block = type(section)() if section.enabled is False else section
-        return replace(block, args=(*block.args, *(shlex.quote(str(flag)) for flag in kept)))
-
-    def _checked_launches(self, plan: NodePlan) -> tuple[Launch, Launch]:
-        """Return the validated k0s start configuration in two forms: without and with the token for rejoining.
-
-        The two are equal if there is no such token. Raises EngineError.
-        """
-        lasting = self._launch_of(plan)
-        refuse_foreign(self._root, self._intent(plan, lasting))
-        self._mounts(lasting).require()
-        if lasting.is_controller:
-            require_unmoved(self._disk, lasting.data_directory, "pki/ca.key")
-        check_cluster(self._disk, lasting)
-        may_add = lasting.is_first and not self._controller.in_force.replace_args
-        token = rejoin_token(self._disk, lasting, plan) if may_add else None
-        launch = lasting.with_token(token) if token else lasting
-        check_data(self._disk, launch, plan)
-        return lasting, launch
 
     def _read_at_start(self, launch: Launch) -> tuple[File, ...]:
         files = self._supervisor.files(launch.definition, self._program)
