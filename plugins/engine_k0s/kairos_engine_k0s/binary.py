@@ -87,6 +87,7 @@ async def create_tokens(program: str, data_directory: str) -> dict[str, str]:
     return tokens
 
 
-async def reset(program: str, data_directory: str) -> None:
+async def reset(program: str, data_directory: str, cri_socket: str = "") -> None:
     """Run `k0s reset`, which removes containers, mounts, interfaces and data. Raises EngineError."""
-    await run_program(program, "reset", f"--data-dir={data_directory}", timeout=RESET_TIMEOUT)
+    runtime = [f"--cri-socket={cri_socket}"] if cri_socket else []
+    await run_program(program, "reset", f"--data-dir={data_directory}", *runtime, timeout=RESET_TIMEOUT)

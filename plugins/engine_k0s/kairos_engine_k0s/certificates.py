@@ -12,7 +12,6 @@ from collections.abc import Sequence
 
 from kairos_core import Certificate
 from kairos_engine_k0s.launch import KUBELET_CONFIG, Launch
-from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.certificates import RenewedAtStart, read_certificates
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -43,6 +42,5 @@ def is_kubelet_locked_out(disk: Disk, launch: Launch) -> bool:
     data = launch.data_directory
     if not (launch.is_controller or launch.token) or not disk.path(f"{data}/{KUBELET_CONFIG}").exists():
         return False
-    root = argument_value(launch.arguments, "kubelet-root-dir") or f"{data}/kubelet"
-    found = read_certificates(disk, [f"{root}/pki/kubelet-client-current.pem"])
+    found = read_certificates(disk, [f"{launch.kubelet_directory}/pki/kubelet-client-current.pem"])
     return any(each.not_after < time.time() for each in found)

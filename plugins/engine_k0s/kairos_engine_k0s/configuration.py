@@ -78,6 +78,8 @@ class Spec:
     `has_etcd` is true for k0s' own etcd only, and `has_sqlite` for a local file. `provider` is "custom" wherever k0s
     deploys no pod network.
     `routed_ranges` are the pod ranges if kube-router routes them without a tunnel, else empty.
+    `has_balancer` is true if the file turns on node-local load balancing, and k0s follows changes of that file.
+    `needs_both_families` is true if kube-router needs an IPv4 and an IPv6 address of each node.
     """
 
     api_port: int = API_PORT
@@ -92,6 +94,8 @@ class Spec:
     pod_ranges: tuple[str, ...] = ()
     service_ranges: tuple[str, ...] = ()
     routed_ranges: tuple[str, ...] = ()
+    has_balancer: bool = False
+    needs_both_families: bool = False
     data_source: str = field(default="", kw_only=True, repr=False, compare=False)
 
 
@@ -108,6 +112,8 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
     pods = parse_ranges((value_at(network, "podCIDR") or "10.244.0.0/16", value_at(ipv6, "IPv6podCIDR")))
     services = parse_ranges((value_at(network, "serviceCIDR") or "10.96.0.0/12", value_at(ipv6, "IPv6serviceCIDR")))
     is_routed = provider == "kuberouter" and value_at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
+    is_balanced = value_at(network, "nodeLocalLoadBalancing", "enabled") is True
+    is_dual_stack = value_at(network, "dualStack", "enabled") is True
     kind = value_at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
     source = str(value_at(storage, "kine", "dataSource") or "sqlite:")
     return Spec(
@@ -123,8 +129,22 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
         pod_ranges=pods,
         service_ranges=services,
         routed_ranges=pods if is_routed else (),
+        has_balancer=is_balanced and not is_on(arguments, "enable-dynamic-config"),
+        needs_both_families=is_dual_stack
+        and provider == "kuberouter"
+        and _routes_both(value_at(network, "kuberouter")),
         data_source=source if "://" in source else "",
     )
+
+
+def _routes_both(kube_router: Any) -> bool:
+    """Return False if the user's flags turn one of kube-router's IP families off."""
+    extra = value_at(kube_router, "extraArgs")
+    raw = value_at(kube_router, "rawArgs")
+    flags = ["--enable-ipv4", "--enable-ipv6"]
+    flags += [f"--{name}={value}" for name, value in extra.items()] if isinstance(extra, Mapping) else []
+    flags += map(str, raw) if isinstance(raw, list | tuple) else []
+    return is_on(flags, "enable-ipv4") and is_on(flags, "enable-ipv6")
 
 
 def parse_ranges(values: Iterable[Any]) -> tuple[str, ...]:

@@ -22,7 +22,7 @@ from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
 from kairos_engine_k0s.launch import ADMIN, CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
-from kairos_engine_k0s.tokens import authority_in, format_tokens
+from kairos_engine_k0s.tokens import authority_in, shared_tokens
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
@@ -106,18 +106,15 @@ class K0sDatastore(Datastore):
                         await self._create_data(files, launch, work)
                     elif service := self._disk.state().service:
                         await self._supervisor.stop(service)
-                    await finish_in_thread(self._move_into_place, files, launch.data_directory, work / "data")
+                    await finish_in_thread(self._move_into_place, files, launch, work / "data")
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
                         await finish_in_thread(self._disk.write, own)
             finally:
                 await finish_in_thread(delete_tree, work, ignore_errors=True)
         if "worker" not in tokens:
             return plan
-        return replace(
-            plan,
-            cluster_token=format_tokens(tokens, routed_ranges=launch.spec.routed_ranges),
-            worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=launch.spec.routed_ranges),
-        )
+        for_masters, for_workers = shared_tokens(tokens, launch.spec)
+        return replace(plan, cluster_token=for_masters, worker_token=for_workers)
 
     async def check_growth(self) -> None:
         with datastore_errors(f"read {CONTROLLER}"):
@@ -151,16 +148,18 @@ class K0sDatastore(Datastore):
                 await self._supervisor.start(service)
             raise
 
-    def _move_into_place(self, files: SnapshotFiles, data: str, new: Path) -> None:
+    def _move_into_place(self, files: SnapshotFiles, launch: Launch, new: Path) -> None:
         """Install the restored keys, then etcd's data. Kairos does not start the master until etcd's data exists."""
+        data = launch.data_directory
         self._disk.remember(data_directory=data)
         for name, target in zip(_STATE, (TOKENS, REVOCATIONS), strict=True):
             self._disk.write(File(target, files.read(name).decode()))
         self._disk.write(File(RESTORED, ""))
         known = self._disk.read(f"{data}/pki/ca.crt") or authority_in(self._disk.read(f"{data}/{KUBELET_CONFIG}") or "")
         is_foreign = known.strip() != files.read("ca.crt").decode().strip()
-        for name in (*((KUBELET_CONFIG, "kubelet/pki") if is_foreign else ()), "etcd", "pki"):
-            self._retire(f"{data}/{name}")
+        of_kubelet = (f"{data}/{KUBELET_CONFIG}", f"{launch.kubelet_directory}/pki") if is_foreign else ()
+        for name in (*of_kubelet, f"{data}/etcd", f"{data}/pki"):
+            self._retire(name)
         for path in files.export_keys(self._disk.path(f"{data}/pki"), (*KEYS, *OTHER_KEYS)):
             if path.suffix != ".key":
                 path.chmod(0o644)  # k0s runs each component as a user of its own

@@ -25,6 +25,7 @@ from kairos_core import (
     with_server,
 )
 from kairos_core.interfaces.cluster_settings import ClusterSettings
+from kairos_engine_k0s.balancer import lacks_balancer
 from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
@@ -36,6 +37,7 @@ from kairos_engine_k0s.binary import (
 from kairos_engine_k0s.certificates import K0sCertificates, is_kubelet_locked_out
 from kairos_engine_k0s.configuration import spec_of
 from kairos_engine_k0s.continuity import controller_facts, has_new_worker_config, worker_config
+from kairos_engine_k0s.dual_stack import check_node_addresses
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
@@ -57,8 +59,8 @@ from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
-from kairos_engine_k0s.teardown import tear_down
-from kairos_engine_k0s.tokens import format_tokens
+from kairos_engine_k0s.teardown import kubelet_directories, record_kubelet, tear_down
+from kairos_engine_k0s.tokens import shared_tokens
 from kairos_engine_k0s.upgrade import K0sUpgrader, mirror_scope
 from kairos_engine_k0s.users import create_users, examine_users
 from kairos_sdk.engine.data_mounts import DataMounts
@@ -166,6 +168,7 @@ class K0sEngine(Engine):
         )
         self._tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         self._applied = (plan, launch)
+        await finish_in_thread(record_kubelet, self._disk, launch)
         await converge_service(self._supervisor, self._disk, wanted)
         await finish_in_thread(self._builder.note_hardware_flags, plan)
 
@@ -194,7 +197,8 @@ class K0sEngine(Engine):
             program = await asyncio.to_thread(find_program, self._root)
             if state.service:
                 await self._supervisor.stop(state.service)
-                await asyncio.to_thread(DataMounts(self._disk, HOME, [state.data_directory]).warn_of_kept_data)
+                directories = [state.data_directory, *await asyncio.to_thread(kubelet_directories, self._disk)]
+                await asyncio.to_thread(DataMounts(self._disk, HOME, directories).warn_of_kept_data)
             try:
                 if state.data_directory:
                     await tear_down(self._disk, program, state.data_directory)
@@ -320,8 +324,9 @@ class K0sEngine(Engine):
     def data_directories(self) -> Sequence[Path]:
         if self._applied is None:
             return ()
-        top = self._applied[1].data_directory
-        return [self._disk.path(name) for name in (top, f"{top}/containerd", f"{top}/kubelet")]
+        launch = self._applied[1]
+        top = launch.data_directory
+        return [self._disk.path(name) for name in (top, f"{top}/containerd", launch.pods_directory)]
 
     def cluster_settings(self) -> ClusterSettings:
         return self._builder.cluster
@@ -332,6 +337,7 @@ class K0sEngine(Engine):
         def prepare(plan: NodePlan) -> Launch:
             launch = self._builder.launch(plan)
             refuse_foreign(self._root, Intent("k0s", launch.data_directory))
+            check_node_addresses(launch, plan)
             self._builder.mounts(launch).require()
             self._find_or_install()
             return launch
@@ -389,25 +395,33 @@ class K0sEngine(Engine):
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
         if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
             return replace(status, state=EngineState.FAILED, message=advice)
+        if status.state is EngineState.READY and await lacks_balancer(self._disk, self._program, launch):
+            await self._restart_for_balancer(plan, launch)
+            return replace(status, state=EngineState.STARTING, message="k0s restarts for its node-local load balancer")
         if status.state is EngineState.READY and not launch.is_controller:
             await self._follow_profile(plan, launch)
         # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
         if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
             return status
         lacks_reserve = await asyncio.to_thread(self._reserve.is_lacking, kubelet_kubeconfig(launch))
-        status = replace(status, lacks_reserve=lacks_reserve)
+        pod_ranges = launch.spec.pod_ranges if launch.spec.needs_both_families else ()
+        status = replace(status, lacks_reserve=lacks_reserve, pod_ranges=pod_ranges)
         host = plan.attachment.endpoint or plan.attachment.node_ip
         status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
         await restart_kube_proxy(self._disk, self._program, launch, plan)
         tokens = await self._issued_tokens(plan, launch)
-        ranges = launch.spec.routed_ranges
         if not tokens:
             return status
-        return replace(
-            status,
-            join_token=format_tokens(tokens, routed_ranges=ranges),
-            worker_token=format_tokens({"worker": tokens["worker"]}, routed_ranges=ranges),
-        )
+        for_masters, for_workers = shared_tokens(tokens, launch.spec)
+        return replace(status, join_token=for_masters, worker_token=for_workers)
+
+    async def _restart_for_balancer(self, plan: NodePlan, launch: Launch) -> None:
+        async with self._changing:
+            if self._applied == (plan, launch):
+                _log.info("the cluster now has node-local load balancing, so k0s restarts. Pods keep running")
+                self._health.failure.forget()
+                self._health.node.forget()
+                await self._supervisor.restart(launch.service)
 
     async def _follow_profile(self, plan: NodePlan, launch: Launch) -> None:
         """Apply the plan again if k0s has fetched another worker profile, which may have its own memory reserve."""

@@ -34,6 +34,12 @@ class Health:
     pod_networks: tuple[str, ...] = ()
 
 
+def kubeconfig_in_use(disk: Disk, launch: Launch) -> Path:
+    """Return the file with which the kubelet reaches an API server."""
+    in_use = disk.path(_IN_USE[launch.role])
+    return in_use if in_use.exists() else disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
+
+
 class HealthChecker:
     """Reports the health of the k0s service."""
 
@@ -80,7 +86,8 @@ class HealthChecker:
         if is_kubelet_down:
             message = "the kubelet does not answer" if self.failure.was_ready else "the kubelet has not started yet"
             return await self._not_ready(launch, message, self.failure.note_fault())
-        node = await self.node.health(self._kubeconfig(launch), has_custom_cni=launch.spec.provider == "custom")
+        kubeconfig = kubeconfig_in_use(self._disk, launch)
+        node = await self.node.health(kubeconfig, has_custom_cni=launch.spec.provider == "custom")
         if node.is_deleted:
             message = f"{node.trouble}. To let it join again: kairos engine restart"
             return Health(status=EngineStatus(EngineState.FAILED, message))
@@ -92,10 +99,6 @@ class HealthChecker:
             return Health(status=ready, pod_networks=node.pod_networks)
         state = self.failure.note_fault() if node.is_unready else EngineState.STARTING
         return replace(await self._not_ready(launch, node.trouble, state), pod_networks=node.pod_networks)
-
-    def _kubeconfig(self, launch: Launch) -> Path:
-        in_use = self._disk.path(_IN_USE[launch.role])
-        return in_use if in_use.exists() else self._disk.path(f"{launch.data_directory}/{KUBELET_CONFIG}")
 
     async def _not_ready(self, launch: Launch, message: str, state: EngineState = EngineState.STARTING) -> Health:
         """Return a not-ready status with any error from the k0s log. The state is FAILED if the error is permanent."""

@@ -28,7 +28,7 @@ from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_engine_k0s.arguments import KUBELET, TOKEN_VARIABLES, is_on, kubelet_value, merge_arguments, parse_arguments
 from kairos_engine_k0s.configuration import Spec, cluster_config, spec_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
-from kairos_engine_k0s.tokens import routed_ranges_in, token_for, with_host
+from kairos_engine_k0s.tokens import announces_balancer, routed_ranges_in, token_for, with_host
 from kairos_sdk.service.arguments import Argument, argument_value
 from kairos_sdk.service.definition import File, Home, Service
 from kairos_sdk.service.installed_files import Disk
@@ -96,11 +96,20 @@ class Launch:
         return argument_value(self.arguments, "data-dir") or DATA_DIRECTORY
 
     @property
+    def kubelet_directory(self) -> str:
+        """The directory that k0s gives the kubelet. It has the kubelet's key."""
+        return argument_value(self.arguments, "kubelet-root-dir") or f"{self.data_directory}/kubelet"
+
+    @property
+    def pods_directory(self) -> str:
+        """The kubelet's directory for pods. Before k0s 1.32.1, only the kubelet's own flag could move that."""
+        return kubelet_value(self.arguments, "root-dir") or self.kubelet_directory
+
+    @property
     def needed_directories(self) -> tuple[str, ...]:
         """The directories without whose disks k0s must not start."""
         top = self.data_directory
-        kubelet = argument_value(self.arguments, "kubelet-root-dir") or f"{top}/kubelet"
-        return (top, f"{top}/containerd", f"{top}/etcd", kubelet)
+        return (top, f"{top}/containerd", f"{top}/etcd", self.kubelet_directory)
 
     @property
     def node_name(self) -> str | None:
@@ -259,9 +268,12 @@ def parsed_yaml(text: str) -> object:
 
 
 def _spec_for_worker(plan: NodePlan, block: ServiceSettings) -> Spec:
-    """Return the k0s.yaml values that apply on a worker, with the pod ranges that the masters have sent."""
+    """Return the k0s.yaml values that apply on a worker, with those that the masters have sent."""
     spec = spec_of(_given_config(block), tuple(map(str, parse_arguments(block.args))))
-    sent = routed_ranges_in(plan.join.token) if plan.join else None
+    if plan.join is None:
+        return spec
+    spec = replace(spec, has_balancer=announces_balancer(plan.join.token))
+    sent = routed_ranges_in(plan.join.token)
     return spec if sent is None else replace(spec, routed_ranges=sent)
 
 

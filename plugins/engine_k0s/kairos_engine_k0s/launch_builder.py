@@ -16,6 +16,7 @@ from kairos_core import (
 from kairos_engine_k0s.arguments import hardware_setting, parse_arguments
 from kairos_engine_k0s.cluster_settings import K0sClusterSettings
 from kairos_engine_k0s.continuity import as_running
+from kairos_engine_k0s.dual_stack import check_node_addresses
 from kairos_engine_k0s.launch import (
     HOME,
     Launch,
@@ -102,6 +103,7 @@ class LaunchBuilder:
         """
         lasting = self.launch(plan)
         refuse_foreign(self._disk.root, self._intent(plan, lasting))
+        check_node_addresses(lasting, plan)
         self.mounts(lasting).require()
         if lasting.is_controller:
             require_unmoved(self._disk, lasting.data_directory, "pki/ca.key")

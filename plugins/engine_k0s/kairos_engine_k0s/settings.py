@@ -34,6 +34,18 @@ class ControllerSettings(ServiceSettings):
     def find_mistakes(self) -> Iterator[tuple[tuple[str, ...], str]]:
         for key, mistake in dotted_keys(self.config):
             yield ("config", key), mistake
+        if value_at(self.config, "spec", "network", "dualStack", "enabled") and self._lacks_second_address():
+            yield (
+                ("config", "spec", "network", "dualStack"),
+                "needs two addresses of each node, and Kairos gives k0s only one. On each machine, add "
+                "--kubelet-extra-args=--node-ip=IPV4,IPV6 to k0s.args and k0s-worker.args",
+            )
+
+    def _lacks_second_address(self) -> bool:
+        from kairos_engine_k0s.configuration import spec_of  # noqa: PLC0415 - most nodes run k3s
+
+        is_given = self.replace_args or any("--node-ip" in each for each in self.args)
+        return not is_given and spec_of(self.config, self.args).needs_both_families
 
     @property
     def address_ranges(self) -> tuple[AddressRange, ...]:

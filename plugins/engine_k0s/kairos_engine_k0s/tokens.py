@@ -1,7 +1,8 @@
 """Packs k0s' two join tokens, for controllers and for workers, into Kairos' single join token. No I/O.
 
 Each k0s token is a gzipped kubeconfig in base64 (pkg/token of k0sproject/k0s). Kairos' join token is a string that only
-engines parse: here a JSON object with both tokens. Its key `pods` gives workers the pod ranges that kube-router routes.
+engines parse: here a JSON object with both tokens. Its key `pods` gives workers the pod ranges that kube-router routes,
+and `balancer` tells them that the cluster has node-local load balancing.
 A plain k0s token, as a user may configure, is used for either role.
 """
 
@@ -12,12 +13,13 @@ import gzip
 import json
 import zlib
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import yaml
 
 from kairos_core import EngineError, SecretStr, load_yaml, with_server
-from kairos_engine_k0s.configuration import parse_ranges
+from kairos_engine_k0s.configuration import Spec, parse_ranges
 
 ROLES = ("controller", "worker")
 
@@ -27,10 +29,27 @@ MAX_TOKEN = 64 * 1024
 _DAMAGED = "the join token is not a k0s token: {}. The masters run another engine, or the token is damaged."
 
 
-def format_tokens(tokens: dict[str, str], *, routed_ranges: Sequence[str] | None = None) -> SecretStr:
+def format_tokens(
+    tokens: dict[str, str], *, routed_ranges: Sequence[str] | None = None, has_balancer: bool = False
+) -> SecretStr:
     """Combine k0s' controller and worker tokens into one Kairos join token."""
     pods = {} if routed_ranges is None else {"pods": list(routed_ranges)}
-    return SecretStr(json.dumps({role: tokens[role] for role in ROLES if role in tokens} | pods))
+    balancer = {"balancer": True} if has_balancer else {}
+    return SecretStr(json.dumps({role: tokens[role] for role in ROLES if role in tokens} | pods | balancer))
+
+
+def shared_tokens(tokens: dict[str, str], spec: Spec) -> tuple[SecretStr, SecretStr]:
+    """Return the Kairos join tokens that a master shares: that for masters, and that for workers."""
+    pack = partial(format_tokens, routed_ranges=spec.routed_ranges, has_balancer=spec.has_balancer)
+    return pack(tokens), pack({"worker": tokens["worker"]})
+
+
+def announces_balancer(joined: SecretStr) -> bool:
+    """Return True if a join token says that the cluster has node-local load balancing."""
+    try:
+        return json.loads(joined.get_secret_value())["balancer"] is True
+    except (ValueError, KeyError, TypeError, RecursionError):
+        return False
 
 
 def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:

@@ -40,9 +40,10 @@ class Machine:
         self.write("usr/local/bin/k0s", "")
         os.chmod(root / "usr/local/bin/k0s", 0o755)
 
-    def engine(self, *args: str) -> K0sEngine:
+    def engine(self, *args: str, **network: object) -> K0sEngine:
         """Return a new engine object, to simulate a restart of the Kairos agent."""
-        settings = ControllerSettings(args=args), WorkerSettings(args=args)
+        config = {"spec": {"network": network}} if network else {}
+        settings = ControllerSettings(args=args, config=config), WorkerSettings(args=args)
         return K0sEngine(*settings, root=self.root, supervisor=self.supervisor)
 
     def write(self, name: str, text: str) -> None:
@@ -137,6 +138,56 @@ async def test_a_master_that_becomes_a_worker_backs_up_its_etcd_data(machine: Ma
     assert [each.parent.name[:10] for each in (machine.root / "var/lib/k0s").glob("*/ca.key")] == ["pki.until-"]
     (kept,) = (machine.root / "var/lib/k0s").glob("etcd*/member/snap/db")
     assert kept.parents[2].name.startswith("etcd.until-")
+
+
+DUAL_STACK = {"enabled": True, "IPv6podCIDR": "fd42::/108", "IPv6serviceCIDR": "fd43::/108"}
+BOTH_ADDRESSES = "--kubelet-extra-args=--node-ip=10.1.0.7,fd00::7"
+
+
+async def test_dual_stack_with_one_address_is_refused_before_anything_is_written(machine: Machine) -> None:
+    with pytest.raises(EngineError, match=r"only 10\.1\.0\.7\. Add .*--node-ip=IPV4,IPV6 to this machine's k0s\.args"):
+        await machine.engine(dualStack=DUAL_STACK).apply(MASTER)
+    assert [each.name for each in machine.root.iterdir()] == ["usr"]
+    [(keys, _)] = ControllerSettings(config={"spec": {"network": {"dualStack": DUAL_STACK}}}).find_mistakes()
+    assert keys[-1] == "dualStack"
+
+
+@pytest.mark.parametrize(
+    ("args", "network"),
+    [
+        ((BOTH_ADDRESSES,), {}),
+        (("--kubelet-extra-args=--node-ip=",), {}),  # k0s then looks both up
+        (("--disable-components=network-provider",), {}),
+        ((), {"provider": "calico"}),
+        ((), {"provider": "custom"}),
+        ((), {"kuberouter": {"extraArgs": {"enable-ipv6": "false"}}}),
+        ((), {"kuberouter": {"rawArgs": ["--enable-ipv6=false"]}}),
+        ((), {"dualStack": DUAL_STACK | {"enabled": False}}),
+    ],
+)
+async def test_dual_stack_that_works_gets_no_refusal_and_no_warning(
+    machine: Machine, args: tuple[str, ...], network: dict[str, object]
+) -> None:
+    network = {"dualStack": DUAL_STACK} | network
+    await machine.engine(*args, **network).apply(MASTER)
+    assert machine.supervisor.orders() == ["restart k0scontroller"]
+    assert not list(ControllerSettings(args=args, config={"spec": {"network": network}}).find_mistakes())
+
+
+@pytest.mark.parametrize("flag", ["--enable-worker=false", "--enable-cloud-provider"])
+async def test_dual_stack_needs_no_second_address_where_kairos_sets_none_in_a_node(machine: Machine, flag: str) -> None:
+    await machine.engine(flag, dualStack=DUAL_STACK).apply(MASTER)
+    assert machine.supervisor.orders() == ["restart k0scontroller"]
+
+
+async def test_a_worker_needs_two_addresses_only_if_its_masters_say_so(machine: Machine, make_token: Make) -> None:
+    plan = replace(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443")), attachment=MASTER.attachment)
+    await machine.engine(dualStack=DUAL_STACK).apply(plan)  # the masters may have Calico
+    plan = replace(plan, pod_ranges=("10.244.0.0/16", "fd42::/108"))
+    with pytest.raises(EngineError, match=r"k0s-worker\.args"):
+        await machine.engine().apply(plan)
+    await machine.engine(BOTH_ADDRESSES).apply(plan)
+    assert machine.supervisor.orders() == ["restart k0sworker"] * 2
 
 
 def _served(machine: Machine, make_token: Make, *data: str) -> str:
@@ -240,6 +291,25 @@ async def test_removing_the_engine_restores_a_preexisting_k0s_yaml(machine: Mach
     left = {str(file.relative_to(machine.root)) for file in machine.root.rglob("*") if file.is_file()}
     assert left == {"usr/local/bin/k0s", "etc/k0s/k0s.yaml"}
     assert (machine.root / "etc/k0s/k0s.yaml").read_text() == "kind: ClusterConfig\n"
+
+
+@pytest.mark.parametrize("flag", ["--kubelet-root-dir=/srv", "--kubelet-extra-args=--root-dir=/srv"])
+async def test_a_removal_deletes_only_the_kubelets_files_in_its_chosen_directory(machine: Machine, flag: str) -> None:
+    await machine.engine(flag).apply(MASTER)
+    for name in ("pki/kubelet-client-current.pem", "pods/1/token", "cpu_manager_state", "pki/mine.pem", "photos/1"):
+        machine.write(f"srv/{name}", "")
+    await machine.engine().remove()  # the settings may have changed since
+    left = {str(file.relative_to(machine.root)) for file in machine.root.glob("srv/**/*") if file.is_file()}
+    assert left == {"srv/pki/mine.pem", "srv/photos/1"}
+    assert not list(machine.root.rglob("kubelet.json*"))
+
+
+async def test_k0s_reset_stops_the_pods_in_the_users_container_runtime(machine: Machine) -> None:
+    await machine.engine("--cri-socket=remote:unix:///run/crio.sock").apply(MASTER)
+    machine.write("var/lib/k0s/pki/ca.key", "")
+    machine.write("usr/local/bin/k0s", f'#!/bin/sh\necho "$3" >{machine.root}/flag')
+    await machine.engine().remove()
+    assert (machine.root / "flag").read_text() == "--cri-socket=remote:unix:///run/crio.sock\n"
 
 
 async def test_an_error_of_k0s_reset_stops_the_removal_only_while_data_is_left(machine: Machine) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core import Attachment, EngineError, EngineState, Manifest, Role
+from kairos_core import Attachment, EngineError, EngineState, Manifest, Role, SecretStr
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -65,6 +65,49 @@ async def test_a_token_from_another_master_does_not_restart_a_joined_worker(mach
     pid = worker.pid("k0sworker")
     await working.apply(worker.plan(Role.WORKER, other))
     assert worker.pid("k0sworker") == pid
+
+
+async def test_the_nodes_restart_once_when_their_cluster_gets_the_load_balancer(machine: Make) -> None:
+    first, worker = machine("first"), machine("worker")
+    engine, join = await begun(first, role=Role.MASTER)
+    working = await joined(worker, Role.WORKER, join)
+    pid = worker.pid("k0sworker")
+    early = replace(join, token=SecretStr(json.dumps(json.loads(join.token.get_secret_value()) | {"balancer": True})))
+    await working.apply(worker.plan(Role.WORKER, early))
+    assert (await working.status()).state is EngineState.READY  # a restart would change nothing yet
+    assert worker.pid("k0sworker") == pid
+
+    await engine.apply(first.plan(Role.CLUSTER_INIT))
+    await first.says(engine, "restarts for its node-local load balancer")
+    await working.apply(worker.plan(Role.WORKER, first.join(await reached(engine, EngineState.READY))))
+    await worker.says(working, "restarts for its node-local load balancer")
+    await reached(working, EngineState.READY)
+    assert (worker.root / "run/k0s/nllb/kubeconfig.yaml").exists()
+    pids = first.pid(), worker.pid("k0sworker")
+    assert [(await each.status()).state for each in (engine, working)] == [EngineState.READY] * 2
+    assert (first.pid(), worker.pid("k0sworker")) == pids
+
+
+async def test_a_worker_that_has_the_load_balancer_does_not_restart_when_a_master_announces_it(machine: Make) -> None:
+    worker = machine("worker")
+    _, join = await begun(machine("first"))
+    of_older_master = json.loads(join.token.get_secret_value())
+    assert of_older_master.pop("balancer")
+    working = await joined(worker, Role.WORKER, replace(join, token=SecretStr(json.dumps(of_older_master))))
+    pid = worker.pid("k0sworker")
+    await working.apply(worker.plan(Role.WORKER, join))
+    assert (await working.status()).state is EngineState.READY
+    assert worker.pid("k0sworker") == pid
+
+
+async def test_a_master_tells_its_workers_that_they_need_two_addresses(machine: Make) -> None:
+    a = machine("a")
+    network = {"dualStack": {"enabled": True, "IPv6podCIDR": "fd42::/108"}}
+    engine = a.engine(
+        f"'--kubelet-extra-args=--healthz-port={a.health} --node-ip={a.address},fd00::7'", network=network
+    )
+    await engine.apply(a.plan(Role.MASTER))
+    assert (await reached(engine, EngineState.READY)).pod_ranges == ("10.244.0.0/16", "fd42::/108")
 
 
 async def test_a_restarted_kairos_agent_takes_over_the_running_k0s_process(machine: Make) -> None:

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import re
 import shutil
 import threading
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
+from kairos_testing.k0s import VERSION
 from kairos_testing.k0s.flags import K0sOptions
-from kairos_testing.k0s.kubelet import save_kubelet_config, share_node_password
+from kairos_testing.k0s.kubelet import profile_data, save_kubelet_config, save_profile, share_node_password
 from kairos_testing.k0s.places import K0sPlaces, Refused, read_config
 from kairos_testing.k0s.tokens import K0sToken, open_token
 from kairos_testing.k3s import objects
@@ -22,8 +24,8 @@ from kairos_testing.k3s.log import Fatal, log
 from kairos_testing.k3s.pair import write_private
 from kairos_testing.k3s.server import Server
 
-LOAD_BALANCED = "node-local-load-balancing"
-"""The ConfigMap in kube-system whose existence tells workers that they have a load balancer."""
+LOAD_BALANCED = "worker-config-default-" + "".join(re.findall(r"v(\d+\.\d+)", VERSION)[:1])
+"""The ConfigMap in kube-system with the worker profile. The fake has it only if workers have a load balancer."""
 
 NO_CREDENTIALS = "the server has asked for the client to provide credentials"
 UNKNOWN_AUTHORITY = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
@@ -54,10 +56,16 @@ class _Controller(Server):
             write_private(front.pki / name, (self._tls / f"server-{name}").read_text())
         if self._kind == "etcd":
             write_private(front.data / _ETCD, "")
-        if self._network.get("nodeLocalLoadBalancing", {}).get("enabled") and not is_load_balanced(self._store.copy()):
+        was_balanced = is_load_balanced(self._store.copy())
+        is_balanced = bool(self._network.get("nodeLocalLoadBalancing", {}).get("enabled"))
+        if is_balanced and not was_balanced:
             path = "/api/v1/namespaces/kube-system/configmaps"
-            objects.answer(self._store, "POST", path, {"metadata": {"name": LOAD_BALANCED}})
+            profile = {"metadata": {"name": LOAD_BALANCED}, "data": profile_data(is_balanced=True)}
+            objects.answer(self._store, "POST", path, profile)
         if not self._options.is_set("disable-agent"):
+            # Like k0s, a controller that has run before reads its profile before it has changed it.
+            has_run = (front.data / "kubelet.conf").exists()
+            save_profile(front, is_balanced=was_balanced if has_run else is_balanced)
             client = issue_identity(self._store.client_authority(), self._me.name)
             for file in (front.data / "kubelet.conf", front.run / "kubelet-direct.conf"):
                 save_kubelet_config(front, file, f"https://{self._loopback}:{self._port}", authority, client)

@@ -22,6 +22,17 @@ def save_kubelet_config(places: K0sPlaces, file: Path, server: str, authority: s
     write_private(file, json.dumps(document))
 
 
+def profile_data(*, is_balanced: bool) -> dict[str, str]:
+    """Return the data of a worker profile's ConfigMap."""
+    return {"nodeLocalLoadBalancing": json.dumps({"enabled": is_balanced})}
+
+
+def save_profile(places: K0sPlaces, *, is_balanced: bool) -> None:
+    """Write the copy of the worker profile that k0s makes at each start."""
+    document = {"name": "default", "data": profile_data(is_balanced=is_balanced)}
+    write_private(places.data / "worker-profile.yaml", json.dumps(document))
+
+
 def share_node_password(places: K0sPlaces) -> None:
     """Write the same k3s node password on all nodes, so that a wiped machine can reuse its name, as it can in k0s."""
     write_private(places.inside / "etc/rancher/node/password", "k0s")

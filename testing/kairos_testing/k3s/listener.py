@@ -101,11 +101,15 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         return self._administration(path, body)
 
     def _for_kubelet(self, path: str, name: str) -> str:
-        """Let a kubelet read, list and watch its own Node and the Services, as the Node authorizer does."""
+        """Let a kubelet read, list and watch its own Node and the Services, as the Node authorizer does.
+
+        k0s also lets it read the worker profiles.
+        """
         fields = dict(parse_qsl(self.path.partition("?")[2])).get("fieldSelector")
         is_own_node = path == f"/api/v1/nodes/{name}" or (path, fields) == ("/api/v1/nodes", f"metadata.name={name}")
         is_services = re.fullmatch("/api/v1(/namespaces/[^/]+)?/services", path)
-        if self.command != "GET" or not (is_own_node or is_services):
+        is_profile = path.startswith("/api/v1/namespaces/kube-system/configmaps/worker-config-")
+        if self.command != "GET" or not (is_own_node or is_services or is_profile):
             raise ErrorAnswer(HTTPStatus.FORBIDDEN)
         if is_services:
             self.api.health("/readyz")  # a list needs a quorum

@@ -52,6 +52,13 @@ K0S = Removal(
     "var/lib/k0s/pki/ca.key",
     "var/lib/k0s/images",
 )
+K0S_WITH_ROOT_DIR = K0S._replace(
+    code="from kairos_engine_k0s.teardown import HOME, Launch, record_kubelet\n"
+    "record_kubelet(Disk(HOME, root), Launch('k0sworker', ('worker', '--kubelet-root-dir=/var/lib/kubelet'), {}))\n"
+    + K0S.code,
+    kubelet="var/lib/kubelet",
+    key="var/lib/kubelet/pki/kubelet-client-current.pem",
+)
 KUBEADM = Removal(
     "add var/lib/kairos/engine_kubeadm/membership.json\n"
     f"""program kubeadm 'cd "{ROOT}" && rm -rf var/lib/kubelet/* etc/kubernetes/pki/* etc/kubernetes/manifests/*'""",
@@ -83,7 +90,7 @@ async def error_of(machine, code):
     return output.stderr.splitlines()[-1] if output.code else ""
 
 
-@each_engine
+@pytest.mark.parametrize("engine", [K3S, K0S, K0S_WITH_ROOT_DIR, KUBEADM], ids=["k3s", "k0s", "root-dir", "kubeadm"])
 async def test_busy_stacked_and_covered_volumes_are_unmounted_behind_a_link(machine, engine):
     busy = f"{engine.kubelet}/pods/1/my\tphotos\\040"
     staged = f"{engine.kubelet}/plugins/csi"
@@ -134,6 +141,17 @@ async def test_k0s_is_not_reset_while_a_chosen_data_directory_has_files_of_the_u
     await sh(machine, "test ! -e srv/pki; mv srv/notes .")
     assert await error_of(machine, code) == ""
     assert await sh(machine, "ls srv") == ""
+
+
+async def test_k0s_is_not_reset_while_a_mount_stays_in_the_kubelets_chosen_directory(machine):
+    k0s = K0S_WITH_ROOT_DIR
+    point = f"{k0s.kubelet}/device-plugins/archive"
+    await sh(machine, f"{k0s.setup}; disk {k0s.kubelet}; add {k0s.key} var/lib/k0s/bin/etcd; mkdir -p {point}")
+    await sh(machine, f"mount --bind {NAS} {point}")
+    assert f"{ROOT}/{point} is a mount point" in await error_of(machine, k0s.code)
+    await sh(machine, f"test ! -e {k0s.key}; test -e var/lib/k0s; umount {point}")
+    assert await error_of(machine, K0S.code) == ""  # the record has outlasted the first attempt
+    assert await sh(machine, f"test ! -e var/lib/k0s; ls {k0s.kubelet}") == ""
 
 
 async def test_the_static_pods_of_the_user_outlive_kubeadm_reset(machine):
