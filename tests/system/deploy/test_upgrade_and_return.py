@@ -137,10 +137,8 @@ async def upgrade(site, kubectl, old):
     await require_usable(site, kubectl, backups)
 
 
-async def go_back(site, kubectl, old, new_setting, complaint="is an unknown key"):
+async def undo_with_a_refused_setting(site, new_setting, complaint):
     """Undo the upgrade, which halts until the setting that the old version refuses is removed."""
-    backups = await back_up(site)
-    container = await audit(kubectl)
     refused = await site.sh("kairos rollout undo agent --yes", check=False)
     print(refused.stdout, refused.stderr)
     assert refused.code == 1
@@ -149,6 +147,16 @@ async def go_back(site, kubectl, old, new_setting, complaint="is an unknown key"
     assert builds(site) == {site.archive.parent.name}
     await site.sh(f"kairos apply --unset {new_setting} --yes")
     await site.sh("kairos rollout resume agent")
+
+
+async def go_back(site, kubectl, old, new_setting=None, complaint="is an unknown key"):
+    """Undo the upgrade of the machines, and then that of the laptop."""
+    backups = await back_up(site)
+    container = await audit(kubectl)
+    if new_setting:
+        await undo_with_a_refused_setting(site, new_setting, complaint)
+    else:
+        print((await site.sh("kairos rollout undo agent --yes")).stdout)
     assert builds(site) == {old.parent.name}
     assert await audit(kubectl) == container
     await install_on_laptop(site, old)
@@ -164,17 +172,18 @@ async def test_a_cluster_of_0_3_0_is_upgraded_and_goes_back(site, libraries, tmp
     await go_back(site, kubectl, old, "p2p.offsite")
 
 
-REFUSED_SETTINGS = {
+CHANGES = {
     "0.4.0": ("p2p: {nat_probing: false}", "p2p.nat_probing", "is an unknown key"),
     "0.5.0": ("p2p: {volumes: {offsite_speed_mb: 0.5}}", "p2p.volumes.offsite_speed_mb", "expected a whole number"),
     "0.6.0": ("p2p: {proxy: {no_proxy: [shop.example]}}", "p2p.proxy", "is an unknown key"),
+    "0.7.0": ("p2p: {images: {quota_mb: 4321}}", None, ""),  # it knows all of today's settings
 }
-"""For each release, a change that only later versions accept, its key, and what the release says about it."""
+"""For each release, a change after the upgrade. If the release refuses it, also its key and the release's words."""
 
 
-@pytest.mark.parametrize("release", REFUSED_SETTINGS)
+@pytest.mark.parametrize("release", CHANGES)
 async def test_a_cluster_keeps_its_outside_copy_and_notifications_both_ways(site, libraries, tmp_path, release):
-    change, setting, complaint = REFUSED_SETTINGS[release]
+    change, setting, complaint = CHANGES[release]
     old = await asyncio.to_thread(build_released_archive, COMMITS[release], tmp_path / "release", libraries)
     await install_on_laptop(site, old)
     kubectl = await deploy_database(site)
@@ -197,5 +206,5 @@ async def test_a_cluster_keeps_its_outside_copy_and_notifications_both_ways(site
     await site.sh(f"echo '{change}' > change.yaml && kairos apply change.yaml --yes")
     await go_back(site, kubectl, old, setting, complaint)
     assert await require_copy_and_message("third") == {"first", "second", "third"}
-    if release == "0.6.0":
+    if release in ("0.6.0", "0.7.0"):
         assert await kubernetes_starts(site) == starts
