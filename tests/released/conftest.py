@@ -8,3 +8,9 @@ from tests.released.sources import COMMITS
 def release(tmp_path_factory):
     """The program `kairos` of 0.6.0."""
     return install_commit(COMMITS["0.6.0"], tmp_path_factory.mktemp("release"))
+
+
+@pytest.fixture(scope="session")
+def release_0_7_0(tmp_path_factory):
+    """The program `kairos` of 0.7.0."""
+    return install_commit(COMMITS["0.7.0"], tmp_path_factory.mktemp("release"))

@@ -6,11 +6,9 @@ import signal
 
 import pytest
 
-from bench.idling.commits import install_commit
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lab import Lab
-from tests.released.sources import COMMITS
 from tests.system.backups.test_restore import create, names
 from tests.system.real_cluster import KEY, TIMEOUT, logs_on_failure
 
@@ -20,8 +18,8 @@ TODAY = "kairos"
 
 
 @pytest.fixture(scope="module")
-def older(tmp_path_factory):
-    return install_commit(COMMITS["0.7.0"], tmp_path_factory.mktemp("release"))
+def older(release_0_7_0):
+    return release_0_7_0
 
 
 def are_ready(seen):

@@ -95,7 +95,7 @@ class Request:
     "--kubernetes-version",
     "version",
     metavar="VERSION",
-    help="A version, minor version or channel.  [default: the newer of DIRECTORY's and the cluster's, or else stable]",
+    help="A version, minor version or channel.  [default: the cluster's, or else stable; DIRECTORY's if that is newer]",
 )
 @click.option(
     "--k3s-url", "--kubernetes-url", "url", envvar="KAIROS_K3S_URL", metavar="URL", help="A mirror of the releases."
@@ -130,7 +130,7 @@ def _fetch(writer: DirectoryWriter, request: Request) -> None:
         earlier = without_deleted_images(writer, earlier, {*named, *request.needed_images})
     settings = request.config.install if request.config else None
     releases = ReleaseChooser(upgrader, settings, mirror=request.url, channel_url=request.channel_url)
-    summary = _plan(request, upgrader, releases, earlier)
+    summary = _plan(request, upgrader, releases, earlier, is_repair=writer.is_damaged())
     was_complete = writer.is_complete
     with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
         images = ImageFetcher(writer, earlier, summary.architectures, scratch)
@@ -177,7 +177,9 @@ def _upgrader_for(request: Request, earlier: Summary | None) -> Upgrader:
     return upgrader
 
 
-def _plan(request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlier: Summary | None) -> Summary:
+def _plan(
+    request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlier: Summary | None, *, is_repair: bool = False
+) -> Summary:
     """Return what the directory must have: what is asked for now, for the CPUs and with the images that it had."""
     architectures = {
         *(ARCHITECTURES[each] for each in request.architectures),
@@ -192,7 +194,8 @@ def _plan(request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlie
     of_engine = earlier if earlier and earlier.engine == upgrader.engine else None
     if upgrader.engine != "k3s" and not (request.version or of_engine):
         raise click.UsageError(f"give the version of {upgrader.engine} with --kubernetes-version.")
-    version = _version_for(request, releases, of_engine)
+    keeps_version = of_engine is not None and (is_repair or _adds_to(of_engine, request))
+    version = _version_for(request, releases, of_engine, follows_channel=upgrader.engine == "k3s" and not keeps_version)
     if not any(file.is_images for file in upgrader.release_files(version, min(architectures))):
         if request.images:
             raise DeployError(f"the engine {upgrader.engine} imports no images. At the site, use: kairos image push")
@@ -207,19 +210,27 @@ def _plan(request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlie
     )
 
 
-def _version_for(request: Request, releases: ReleaseChooser, earlier: Summary | None) -> str:
-    """Return the directory's version. Unasked, it goes back only for the pin of a cluster that has yet to form."""
+def _adds_to(earlier: Summary, request: Request) -> bool:
+    """Return True if the options name a CPU or an image that the directory lacks."""
+    has_new_cpu = any(ARCHITECTURES[each] not in earlier.architectures for each in request.architectures)
+    return has_new_cpu or any(full_name(each) not in earlier.images for each in request.images)
+
+
+def _version_for(request: Request, releases: ReleaseChooser, earlier: Summary | None, *, follows_channel: bool) -> str:
+    """Return the directory's version. Unasked, it goes back only for the pin of another cluster, or of a new one."""
     config = request.config
     present = remembered_version(config.summary.network, config.summary.network_id) if config else ""
     pinned = request.setting("version")
     fetched = earlier.version if earlier else ""
-    if config and earlier and is_older(pinned, fetched) and not (request.version or present or config.is_deployed):
-        if earlier.cluster is None:
+    if config and earlier and is_older(present or pinned, fetched) and not request.version:
+        is_new = not (present or config.is_deployed)
+        if earlier.cluster is None and is_new:
             click.echo(f"Keeping {fetched}. For a new cluster with {pinned}, add: --k3s-version {pinned}", err=True)
-        elif earlier.cluster != _cluster_of(config):
-            click.echo(f"Changing from {fetched} to {pinned}, which {config.path} pins.", err=True)
+        elif earlier.cluster != _cluster_of(config) and (is_new or earlier.cluster):
+            click.echo(f"Changing from {fetched} to the version of the cluster in {config.path}.", err=True)
             fetched = ""
-    choice = releases.choose(request.version, known=(fetched, present))
+    of_channel = releases.choose(None).version if follows_channel and not (request.version or pinned) else ""
+    choice = releases.choose(request.version, known=(fetched, present, of_channel))
     if choice.origin and is_older(choice.version, present):
         warning = f"{choice.origin} has {choice.version}, which is older than the cluster's {present}"
         click.echo(f"Warning: {warning}.", err=True)

@@ -46,6 +46,11 @@ class DirectoryWriter(ReleaseDirectory):
             self._checked.add(name)
         return name in self._checked
 
+    def is_damaged(self) -> bool:
+        """Return True if SHA256SUMS or one of its files needs repair. A subdirectory may be deleted to make room."""
+        kept = (name for name in self.listed if (self.path / name).parent.is_dir())
+        return not (self.listed and all(map(self.is_intact, kept)))
+
     def add(self, name: str, content: Path | bytes) -> None:
         """Store a file under a relative path, unless the directory already has it."""
         with disk_errors(f"read {name}"):

@@ -68,6 +68,12 @@ class Home:
         install = f"k3s:\n  install:\n    version: {OLD}\n    url: {self.server.url if url is None else url}\n"
         self.config.write_text(f"{new_cloud_config(1)}\n{install}{more}")
 
+    def follow_channel(self, stable):
+        """Take the pin out of the cluster's file, and let the channel name a version."""
+        channel = f"channel_url: {self.server.url}"
+        self.config.write_text(self.config.read_text().replace(f"version: {OLD}", channel))
+        self.server.files["/stable"] = stable.encode()
+
     def fetch(self, *words):
         options = [str(self.stick), f"--config={self.config}", f"--release={self.release}", *words]
         return CliRunner().invoke(fetch, options, catch_exceptions=False).output
@@ -143,15 +149,26 @@ def test_a_later_run_needs_no_server_for_the_version_that_it_has(home):
     assert f"has Kairos and k3s {OLD}" in home.fetch()
 
 
-def test_a_later_run_does_not_follow_a_channel_that_has_moved(home):
-    home.config.write_text(
-        f"{new_cloud_config(1)}\nk3s:\n  install: {{url: {home.server.url}, channel_url: {home.server.url}}}\n"
-    )
-    for version in (OLD, NEW):
-        home.server.files["/stable"] = version.encode()
-        home.fetch("--arch=arm64")
+@pytest.mark.parametrize("work", ["add a CPU", "repair"])
+def test_only_a_run_that_neither_adds_nor_repairs_follows_the_channel_and_never_back(home, work):
+    home.follow_channel(OLD)
+    home.fetch("--arch=arm64")
+    home.follow_channel(NEW)
+    if work == "repair":
+        (home.stick / OLD / "k3s-arm64").unlink()
+    home.fetch("--arch=arm64" if work == "repair" else "--arch=amd64")
     assert home.check().summary().version == OLD
-    home.fetch("--k3s-version=stable")
+    for stable in (NEW, OLD):
+        home.follow_channel(stable)
+        home.fetch("--arch=arm64")
+        assert home.check().summary().version == NEW
+
+
+def test_a_cluster_without_a_pin_follows_the_channel_after_an_upgrade_too(home):
+    home.follow_channel(NEW)
+    summary = ConfigFile.read(home.config).summary
+    remember_version(summary.network, summary.network_id, OLD)
+    home.fetch("--arch=arm64")
     assert home.check().summary().version == NEW
 
 
@@ -166,9 +183,9 @@ def test_a_blank_directory_gets_the_version_to_which_the_cluster_was_upgraded(ho
 
 
 @pytest.mark.parametrize(("is_deployed", "version"), [(False, OLD), (True, NEW)])
-def test_only_a_new_cluster_takes_the_directory_back_to_its_pin(home, is_deployed, version):
-    home.fetch("--arch=arm64", "--k3s-version", NEW)
-    home.configure()  # with another token
+def test_only_a_new_cluster_takes_a_directory_without_a_cluster_back_to_its_pin(home, is_deployed, version):
+    options = [f"--release={home.release}", f"--k3s-url={home.server.url}", "--arch=arm64", "--k3s-version", NEW]
+    CliRunner().invoke(fetch, [str(home.stick), *options], catch_exceptions=False)
     if is_deployed:
         ConfigFile.read(home.config).mark_deployed()
     home.fetch()
@@ -366,6 +383,17 @@ def test_an_image_that_is_gone_does_not_block_the_directory(home, registry):
     with pytest.raises(DeployError, match="typo:1"):
         home.fetch(f"--image={registry}/shop:3", f"--image={registry}/typo:1")
     assert (images_in(home)["arm64"], home.check().summary().images) == (["shop:3"], (f"{registry}/shop:3",))
+
+
+@pytest.mark.system
+def test_a_run_that_adds_an_image_does_not_follow_the_channel(home, registry):
+    publish_image(home.server, "shop", "1", "arm64")
+    home.follow_channel(OLD)
+    home.fetch("--arch=arm64")
+    home.follow_channel(NEW)
+    for version in (OLD, NEW):  # the second run adds nothing
+        home.fetch(f"--image={registry}/shop:1")
+        assert home.check().summary().version == version
 
 
 @pytest.mark.system
