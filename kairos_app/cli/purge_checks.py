@@ -1,8 +1,9 @@
 """Checks a machine before `kairos uninstall --purge` erases it.
 
 The agent is asked first. If it is stopped, hangs, or does not know its role yet, the same rule is applied to its saved
-state. That state cannot say who is online, so each doubt counts against the purge: a worker may still need this master,
-and another master keeps the quorum only if its agent accepts a connection now.
+state. That state cannot say who is online, so this module connects to the other agents, and each doubt counts against
+the purge: a machine needs this master unless it refuses the connection, and a master keeps the quorum only if it
+accepts it.
 """
 
 from __future__ import annotations
@@ -11,8 +12,10 @@ import asyncio
 import contextlib
 import sys
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass, replace
+from enum import Enum, auto
+from ipaddress import ip_address
 from pathlib import Path
 
 import click
@@ -38,10 +41,18 @@ The cluster's objects stay in its external database, which Kubernetes opens only
 backups have. To use it again without a master, first run: kairos backup download. For a new cluster, empty it."""
 
 CONNECT_TIME = 5.0
-"""Seconds for another master to accept a connection. A lower value takes one on a slow line for offline."""
+"""Seconds for another machine to accept a connection. A lower value takes one on a slow line for offline."""
 
 NOTICE_TIME = 5.0
 """Seconds for the agent to notice that a worker's agent has stopped. A refusal on the only master takes that long."""
+
+
+class _Answer(Enum):
+    """What a connection tells about the agent of another machine."""
+
+    RUNNING = auto()
+    STOPPED = auto()  # the machine is on, and nothing listens
+    UNKNOWN = auto()  # it is off, or behind a NAT or a firewall
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,32 +161,41 @@ def _saved_refusal(cluster: SavedCluster) -> str:
     it = cluster.situation
     me = it.view.me
     dependants = {peer for peer in it.nodes if it.view.wish_of(peer) is not Role.NONE}
-    if not (dependants | it.masters) - {me}:
-        return ""
-    online = asyncio.run(_answering(cluster, it.masters - {me}))
+    answers = asyncio.run(_probe_agents(cluster, (dependants | it.masters) - {me}))
+    if all(each is _Answer.STOPPED for each in answers.values()):
+        return ""  # the cluster has no other machine, or is being taken down
+    online = {peer for peer in it.masters if answers.get(peer) is _Answer.RUNNING}
     view = replace(it.view, alive=frozenset({me, *online}))
     machine = view.nodes.get(me, NodeEntry(me))
     return master_refusal(describe_removal(view, it.decision, machine, has_etcd=not it.has_external_datastore), "erase")
 
 
-async def _answering(cluster: SavedCluster, peers: Iterable[PeerId]) -> list[PeerId]:
-    """Return those machines whose agents accept a connection."""
+async def _probe_agents(cluster: SavedCluster, peers: Collection[PeerId]) -> dict[PeerId, _Answer]:
+    answers = await asyncio.gather(*(_probe_agent(cluster, peer) for peer in peers))
+    return dict(zip(peers, answers, strict=True))
+
+
+async def _probe_agent(cluster: SavedCluster, peer: PeerId) -> _Answer:
     # Two sites may use the same private address, and this machine's own agent may still listen.
     own = cluster.addresses[cluster.situation.view.me]
-    places = {peer: [each for each in cluster.addresses.get(peer, ()) if each not in own] for peer in peers}
-    answers = await asyncio.gather(*map(_accepts_at_any, places.values()))
-    return [peer for peer, has_answered in zip(places, answers, strict=True) if has_answered]
+    addresses = cluster.addresses.get(peer, ())
+    places = [each for each in addresses if each not in own]
+    answers = dict(zip(places, await asyncio.gather(*map(_connect, places)), strict=True))
+    if _Answer.RUNNING in answers.values():
+        return _Answer.RUNNING
+    # At any other address, a router or a stranger may have refused.
+    if addresses and (peer in cluster.neighbours or ip_address(addresses[0].host).is_global):
+        return answers.get(addresses[0], _Answer.UNKNOWN)
+    return _Answer.UNKNOWN
 
 
-async def _accepts_at_any(addresses: Sequence[Address]) -> bool:
-    return any(await asyncio.gather(*map(_accepts, addresses)))
-
-
-async def _accepts(address: Address) -> bool:
+async def _connect(address: Address) -> _Answer:
     try:
         async with asyncio.timeout(CONNECT_TIME):
             _, writer = await asyncio.open_connection(address.host, address.port)
+    except ConnectionRefusedError:
+        return _Answer.STOPPED
     except OSError:
-        return False
+        return _Answer.UNKNOWN
     writer.close()
-    return True
+    return _Answer.RUNNING

@@ -10,7 +10,7 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 
 from kairos_core.agent.assembly import operator_of
@@ -50,7 +50,9 @@ class SavedCluster:
 
     situation: Situation
     addresses: Mapping[PeerId, Sequence[Address]]
-    """Where the agents of the machines have listened."""
+    """Where the agents of the machines have listened. The first address of each is its own, and not its router's."""
+    neighbours: frozenset[PeerId] = field(default=frozenset(), kw_only=True)
+    """The machines with the same site and router as this one. The private address of any other may be a stranger's."""
 
 
 def served_clusters(state: Path, config: Config | None, plugins: PluginRegistry) -> list[SavedCluster]:
@@ -115,7 +117,9 @@ class _Reader:
         if served != decision.cluster_id:
             return None
         addresses = {peer: addresses_of(entry) for peer, entry in peers.items()}
-        return SavedCluster(Situation(view, decision, deleted=_deleted_nodes(entries, me)), addresses)
+        neighbours = frozenset(peer for peer, entry in peers.items() if _location(entry) == _location(peers[me]))
+        situation = Situation(view, decision, deleted=_deleted_nodes(entries, me))
+        return SavedCluster(situation, addresses, neighbours=neighbours)
 
     def _identities(self) -> Iterator[PeerId]:
         """Yield the peer ID in the identity file, and that in its second copy."""
@@ -168,6 +172,12 @@ def _temporary_directory() -> tempfile.TemporaryDirectory[str]:
         return tempfile.TemporaryDirectory(prefix="kairos-ledger-", dir=_MEMORY)
     except OSError:
         return tempfile.TemporaryDirectory(prefix="kairos-ledger-")
+
+
+def _location(entry: Entry) -> tuple[object, object]:
+    """Return the site and the router in a `peers` entry."""
+    content = entry.content if isinstance(entry.content, dict) else {}
+    return content.get("site"), content.get("router")
 
 
 def _last_claim(entries: Iterable[Entry], me: PeerId, network_id: str) -> Decision | None:

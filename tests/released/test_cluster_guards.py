@@ -9,6 +9,7 @@ import pytest
 
 from kairos_testing.agents import CONFIG, until
 from kairos_testing.fleets import KEY_FILE, LabFleet
+from tests.testing.virtual.test_giving_up_masters import form as form_with_masters
 from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough]
@@ -54,6 +55,36 @@ async def purge_the_workers_first(lab):
 
 def test_a_script_takes_a_cluster_down_without_force_if_it_begins_with_the_workers():
     run(purge_the_workers_first)
+
+
+async def stop_all_and_purge_each(lab, masters, step):
+    _, *nodes = await form_with_masters(lab, 3, masters, has_key=False)
+    for node in nodes:
+        await node.stop(signal.SIGTERM)
+    for node in nodes[::step]:
+        code, said = await purge(node, "--yes")
+        assert (code, "removed Kubernetes and its data" in said) == (0, True), said
+
+
+@pytest.mark.parametrize(("masters", "step"), [(1, 1), (1, -1), (3, 1)])
+def test_a_script_stops_all_agents_and_then_purges_the_machines_in_any_order(masters, step):
+    run(stop_all_and_purge_each, masters, step)
+
+
+async def purge_the_master_of_another_site(lab):
+    fleet = await LabFleet.create(lab)
+    for name in ("home", "away"):
+        await (await fleet.add(name, site=name)).start()
+    await fleet.wait_until_ready()
+    await asyncio.sleep(NOTICED)
+    for node in fleet.nodes:
+        await node.stop(signal.SIGTERM)
+    code, said = await purge(fleet.nodes[0], "--yes")
+    assert (code, "add --force" in said) == (1, True), said
+
+
+def test_a_refusal_at_a_private_address_says_nothing_about_a_worker_at_another_site():
+    run(purge_the_master_of_another_site)
 
 
 async def revoke_a_scrapped_master(lab):

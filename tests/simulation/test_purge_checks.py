@@ -70,12 +70,13 @@ async def purge_the_only_master(lab, has_key):
     with damaged(master, f"../../..{CONFIG}", b"p2p: ["):
         assert only_master in await refusal(master)
     await worker.stop()
-    await lab.skip(3 * DAY)
-    assert only_master in await refusal(master)
-
     with damaged(worker, "ledger/*", b"\0"):
         assert "overrides" not in await kairos(worker, "uninstall", "--purge", code=1)
     await purge(worker)
+
+    await worker.machine.power_off()  # it could as well run behind a firewall
+    await lab.skip(3 * DAY)
+    assert only_master in await refusal(master)
     assert "--force overrides this check" in await purge(master, "--force")
 
 
