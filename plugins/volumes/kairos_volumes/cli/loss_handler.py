@@ -8,6 +8,7 @@ from kairos_volumes import orders
 from kairos_volumes.cli.after_loss import restore_lost_volumes
 from kairos_volumes.cli.handing_over import copy_backups, describe_loss
 from kairos_volumes.cli.last_backups import describe_last_backups
+from kairos_volumes.cli.last_reports import remember_last_reports
 from kairos_volumes.cli.newest_backups import name_newest_backups
 from kairos_volumes.settings import NAME
 
@@ -16,6 +17,7 @@ class VolumesLossHandler(LossHandler):
     """Saves a machine's volumes and the backups that it holds, and restores the volumes of lost machines."""
 
     def plan(self, loss: Loss) -> None:
+        remember_last_reports(loss)
         describe_last_backups(loss)
         describe_loss(loss)
         if loss.successor:

@@ -11,6 +11,7 @@ from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup, Document, format_time, taken_by
 from kairos_volumes.cli.client import Application, VolumeClient
 from kairos_volumes.cli.export import exported_backups, uploaded
+from kairos_volumes.cli.last_reports import was_last_reported
 from kairos_volumes.cli.outside_copy import OutsideCopy
 from kairos_volumes.cli.plans import Plan
 from kairos_volumes.outside_claims import claims_in
@@ -46,7 +47,9 @@ class Source:
 
     def absent_holders(self, volume: Document, newest: Backup | None) -> list[str]:
         """Return the names of the machines that may have a newer backup of a volume, and could not be asked."""
-        return [] if volume["report"] else self._client.absent_holders(volume, newest)
+        if volume["report"] or was_last_reported(volume, newest):
+            return []
+        return self._client.absent_holders(volume, newest)
 
     def of(self, application: Application) -> dict[str, list[Backup]]:
         """Return the backups of each claim of an application."""
