@@ -98,23 +98,15 @@ async def _kubeconfig(call: Call) -> Response:
         message = "this network has an operator key, so the API token is not enough for the kubeconfig"
         advice = "As the user of a bridge or as root on a master, run: kairos get-kubeconfig"
         raise Refusal(403, "sign_in", message, advice, command="kairos dashboard")
-    is_direct = _switch(call, "direct", default=call.is_remote)
+    direct = call.query.get("direct", "true" if call.is_remote else "false")
+    if direct not in ("true", "false"):
+        raise Refusal(400, "bad_query", f"direct must be true or false, not {direct[:32]!r}")
     try:
-        if _switch(call, "master", default=False):
-            text = call.control.master_kubeconfig()
-        else:
-            text = call.control.direct_kubeconfig() if is_direct else call.control.kubeconfig()
+        text = call.control.direct_kubeconfig() if direct == "true" else call.control.kubeconfig()
     except ControlError as error:
         command = "kairos get-kubeconfig --merge" if isinstance(error, NotGrantedError) else None
         raise Refusal(404, "no_kubeconfig", str(error), command=command) from None
     return Response(text, media_type="application/yaml")
-
-
-def _switch(call: Call, name: str, *, default: bool) -> bool:
-    value = call.query.get(name, "true" if default else "false")
-    if value not in ("true", "false"):
-        raise Refusal(400, "bad_query", f"{name} must be true or false, not {value[:32]!r}")
-    return value == "true"
 
 
 async def _port_readiness(call: Call) -> Response:

@@ -48,7 +48,9 @@ _EXAMPLES = examples(
 @click.command("get-kubeconfig", epilog=_EXAMPLES)
 @api_option
 @network_option
-@click.option("--direct", is_flag=True, help="Use a master's own address, for a machine without an agent or bridge.")
+@click.option(
+    "--direct", is_flag=True, help="Use a master or the elastic IP, for a machine without an agent or bridge."
+)
 @click.option("--merge", is_flag=True, help="Merge it into kubectl's config file instead of printing it.")
 @click.option(
     "--file",
@@ -98,7 +100,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     client = ApiClient(api)
     if not network_id:
         ClusterNotice.omit_warning()
-    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait, one_master=direct)
+    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
     is_local = f"server: {_LOCAL_SERVER}" in kubeconfig and not direct
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
@@ -140,16 +142,9 @@ def _issue_for_user(**options: Any) -> None:
 
 
 def fetch_kubeconfig(
-    client: ApiClient,
-    *,
-    direct: bool = False,
-    network_id: str | None = None,
-    wait: float | None = None,
-    one_master: bool = False,
+    client: ApiClient, *, direct: bool = False, network_id: str | None = None, wait: float | None = None
 ) -> str:
     """Return the admin kubeconfig from the agent. With `direct`, its server is never the local load balancer.
-
-    With `one_master` too, a master's address in the VPN replaces an elastic IP.
 
     Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
     ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
@@ -158,7 +153,7 @@ def fetch_kubeconfig(
     """
     from kairos_app.kubeconfig.rewrite import rebuild_kubeconfig
 
-    query = {name: "true" for name, is_on in (("direct", direct), ("master", one_master)) if is_on}
+    query = {"direct": "true"} if direct else {}
     progress = None if wait is None else Progress(wait)
     while True:
         try:

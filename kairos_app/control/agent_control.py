@@ -393,9 +393,6 @@ class AgentControl(Control):
     def direct_kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, None)
 
-    def master_kubeconfig(self) -> str:
-        return admin_kubeconfig(self._node, None, prefers_vpn=True)
-
     def port_readiness(self) -> PortReadiness:
         return self.failover.readiness()
 

@@ -1,15 +1,15 @@
-"""Finds out whether this node fails to start because it needs an elastic IP that is at another site."""
+"""Finds out whether the elastic IP is at another site, and whether this node fails to start for that reason."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
 
 from kairos_app.control.peer_paths import reaches_privately
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import roles
-from kairos_core.model import Command, EngineState, Finding, FindingKind, Remedy, Role, Severity
+from kairos_core.model import Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
 
 _OUT_OF_REACH = FindingKind("elastic-ip-at-other-site", is_per_machine=True)
 
@@ -27,7 +27,7 @@ def examine_elastic_ip(node: Node) -> Iterator[Finding]:
     view = node.reconciler.look()
     masters = set(roles.ready_masters(view, actions.decision)) - {view.me}
     address = next((server.endpoint for server in view.servers if server.peer in masters and server.node_ip), "")
-    if not _is_local(address) or reaches_privately(node, masters):
+    if not is_at_other_site(node, address, masters):
         return
     remedy: str | Remedy
     if not node.reconciler.spec.uses_vpn:
@@ -44,6 +44,11 @@ def examine_elastic_ip(node: Node) -> Iterator[Finding]:
         remedy = "move this machine into the masters' LAN, or remove kubevip.eip on all machines"
     message = f"the elastic IP {address} is in the LAN of another site, and {why}"
     yield Finding("elastic IP", Severity.WRONG, message, remedy, kind=_OUT_OF_REACH, subject=address)
+
+
+def is_at_other_site(node: Node, elastic_ip: str, masters: Collection[PeerId]) -> bool:
+    """Return True if an elastic IP is private, and this machine reaches the masters only across the internet."""
+    return _is_local(elastic_ip) and not reaches_privately(node, masters)
 
 
 def _is_local(host: str) -> bool:

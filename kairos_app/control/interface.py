@@ -261,10 +261,6 @@ class Control(ABC):
         """Return a kubeconfig for other machines, which never points to a local load balancer. Raises ControlError."""
         return self.kubeconfig()
 
-    def master_kubeconfig(self) -> str:
-        """Like `direct_kubeconfig`, but a master's address in the VPN replaces an elastic IP. Raises ControlError."""
-        return self.direct_kubeconfig()
-
     def port_readiness(self) -> PortReadiness | None:
         """Return whether kubectl can reach Kubernetes through this node, or None if it has no load balancer."""
         return None

@@ -1,9 +1,9 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
+from kairos_app.control.elastic_ip import is_at_other_site
 from kairos_app.control.interface import NotGrantedError
 from kairos_app.control.operator_keys import compare_keys, examine_unsigned_change
 from kairos_app.control.other_clusters import examine_other_clusters
-from kairos_app.control.peer_paths import reaches_privately
 from kairos_app.control.refusals import NEEDS_ORDER
 from kairos_app.health.operator_keys import Difference
 from kairos_app.health.summary import as_warning
@@ -19,10 +19,10 @@ from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role
 
 
-def admin_kubeconfig(node: Node, failover: Failover | None, *, prefers_vpn: bool = False) -> str:
+def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError.
 
-    With `prefers_vpn`, and for a bridge at another site, the masters' addresses in the VPN replace an elastic IP.
+    For a bridge at another site, the masters' addresses in the VPN then replace a private elastic IP.
     """
     actions = node.reconciler.actions
     view = node.reconciler.look()
@@ -45,7 +45,7 @@ def admin_kubeconfig(node: Node, failover: Failover | None, *, prefers_vpn: bool
     if text is None:
         raise ControlError(_why_no_kubeconfig(node, view, order))
     published = [server.endpoint for server in ranked_servers(view, decision)]
-    if prefers_vpn or (failover and node.kind == "operator" and not reaches_privately(node, masters)):
+    if failover and node.kind == "operator" and any(is_at_other_site(node, each, masters) for each in published):
         view = through_vpn(node, view)
     servers = ranked_servers(view, decision)
     local = failover.local_address(view, decision) if failover else None

@@ -8,6 +8,7 @@ import pytest
 from kairos_app.api.route import Call
 from kairos_app.builtin.edgevpn_api.routes import OPERATIONS
 from kairos_app.control.agent_control import AgentControl, as_json
+from kairos_app.control.elastic_ip import is_at_other_site
 from kairos_app.control.node_report import figures
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_core.agent.agent import Node
@@ -213,6 +214,11 @@ async def test_the_kubeconfig_points_to_the_api_server_of_the_master(control, no
     node.reconciler.vault.share(decision.cluster_id, "kubeconfig", KUBECONFIG, [], View(me=node.driver.me))
     node.driver.publish(CLUSTERS, f"{decision.cluster_id}/{node.driver.me}", {"endpoint": "10.1.0.7"})
     assert "https://10.1.0.7:6443" in control.kubeconfig()
+
+
+@pytest.mark.parametrize(("elastic_ip", "expected"), [("192.168.1.110", True), ("192.88.99.9", False)])
+async def test_only_a_private_elastic_ip_is_out_of_reach_without_a_master_nearby(node, elastic_ip, expected):
+    assert is_at_other_site(node, elastic_ip, {PeerId(b"m" * 32)}) is expected
 
 
 async def test_a_worker_is_told_where_to_get_the_kubeconfig(control, node):

@@ -41,7 +41,7 @@ async def test_a_worker_and_a_laptop_elsewhere_use_the_vpn_and_a_master_is_told_
         await master.start()
         await until([master], lambda seen: seen[0]["me"]["engine"] in ("starting", "ready"), TIMEOUT, "a master")
         await master.machine.run("ip", "address", "add", f"{ELASTIC_IP}/32", "dev", "eth0")  # kube-vip's job
-        [status] = await until_ready([master])
+        await until_ready([master])
         await far.start()
 
         await until([far], has_finding, TIMEOUT, "the elastic IP is named as the cause")
@@ -52,7 +52,7 @@ async def test_a_worker_and_a_laptop_elsewhere_use_the_vpn_and_a_master_is_told_
 
         at_home = Laptop(await home.add("at-home"), token)
         assert await server_of(at_home) == f"https://{ELASTIC_IP}:6443"
-        assert await server_of(at_home, "--direct") == f"https://{status['me']['address']}:6443"
+        assert await server_of(at_home, "--direct") == f"https://{ELASTIC_IP}:6443"  # for a machine without the VPN
         elsewhere = Laptop(await away.add("elsewhere"), token)
         assert (await server_of(elsewhere)).startswith("https://127.0.0.1:")
         await elsewhere.run("kairos", "get-kubeconfig", "--merge")
