@@ -374,13 +374,16 @@ class Deployment:
         self, machine: Machine, config: ConfigFile, bridge: Bridge, untouched: Sequence[Machine] = ()
     ) -> None:
         """Wait until a machine's Kubernetes runs with the file. Raises DeployError."""
+        if not self._updates_file(config):
+            await wait_until_ready([machine], bridge, self._options.timeout)
+            return
         await wait_for_restart(machine, bridge, self._options.timeout)
-        if self._updates_file(config) and (rejection := await find_rejection(machine)):
+        if rejection := await find_rejection(machine):
             raise rejection_error(machine, rejection, config.path, untouched)
         machine.say(machine.status)
 
     def _updates_file(self, config: ConfigFile) -> bool:
-        """Return False if the run is only about the program. Rejected arguments are then not its result."""
+        """Return False if the run is only about the program. A restart of Kubernetes is then not its result."""
         if not self._options.update:
             return False
         if any(each.facts.files.get(CONFIG) != config.text for each in self._machines):

@@ -52,3 +52,10 @@ async def test_a_misspelt_flag_stops_an_update_at_the_first_machine(site):
     machines[last].path("/etc/kairos/own.yaml").write_text("k3s: {args: [--node-lable=a=b]}")
     failed = await site.sh(f"kairos restart {last} --yes", check=False)
     assert (failed.code, "not defined: -node-lable" in failed.stderr) == (1, True)
+
+    # As with 0.7.0, a new program alone does not wait for a restart, which gets no turn here.
+    waiting = next(name for name in others if name != "worker")
+    machines[waiting].path("/etc/kairos/own.yaml").write_text("k3s: {args: [--node-label=a=b]}")
+    await site.sh(f"kairos deploy --update --release newer {waiting} --timeout 3m")
+    assert (await machines[waiting].run("cat", "/opt/kairos/current/BUILD")).stdout.startswith("0.7.0-b")
+    assert "node-label" not in machines[waiting].path("/var/lib/kairos/working-arguments.json").read_text()
