@@ -1,4 +1,4 @@
-"""A cluster with an external database that 0.6.0 has formed gets its first backup from today's Kairos."""
+"""Backups of a cluster with an external database that a release has formed. 0.6.0 took none, and 0.7.0 the first."""
 
 import json
 import signal
@@ -9,7 +9,7 @@ from kairos_testing.agents import Agent, Network, install_engine, until
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.system.backups.test_restore import TIMEOUT, create, kairos, names
+from tests.system.backups.test_restore import KEY, TIMEOUT, create, names
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -18,18 +18,53 @@ def are_ready(seen):
     return all(each["phase"] == "ready" for each in seen)
 
 
+async def add(lab, network, name, role, program):
+    node = Agent(await lab.add(name), program)
+    node.configure(
+        network.cloud_config(role=role, auto={"ha": {"external_db": f"sqlite://{lab.directory}/objects.db"}})
+    )
+    node.machine.path(KEY_FILE).write_text(network.operator_key)
+    await node.start()
+    return node
+
+
+async def form(lab, network, program):
+    """Return a master and a worker. The database has the namespace `kept`."""
+    install_engine(lab)
+    nodes = [await add(lab, network, name, role, program) for name, role in (("one", "master"), ("two", "worker"))]
+    await until(nodes, are_ready, TIMEOUT, "a cluster")
+    await create(nodes[0], "kept")
+    return nodes
+
+
+async def run(node, *words, program="kairos"):
+    return (await node.machine.run(program, *words, env=KEY, timeout=TIMEOUT)).stdout
+
+
+async def copied_backup(worker, wanted=""):
+    """Return the ID of a backup, once the worker has a copy of it."""
+
+    async def find():
+        for each in json.loads(await run(worker, "backup", "list", "--json")):
+            if len(each["copies"]) == 2 and wanted in ("", each["id"]):
+                return each["id"]
+        raise LabError("the worker has no backup")
+
+    return await eventually(find, TIMEOUT)
+
+
+async def back_up(master, worker, program="kairos"):
+    created = await eventually(lambda: run(master, "backup", "create", "--json", program=program), TIMEOUT)
+    return await copied_backup(worker, json.loads(created)["id"])
+
+
+async def until_alone(node):
+    await until([node], lambda seen: sum(each["alive"] for each in seen[0]["machines"]) == 1, TIMEOUT, "the loss")
+
+
 async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(release):
     async with Lab() as lab:
-        install_engine(lab)
-        network = Network.new(1, operator=True)
-        database = {"ha": {"external_db": f"sqlite://{lab.directory}/objects.db"}}
-        master, worker = nodes = [Agent(await lab.add(name), release) for name in ("one", "two")]
-        for node, role in ((master, "master"), (worker, "worker")):
-            node.configure(network.cloud_config(role=role, auto=database))
-            await node.start()
-        await until(nodes, are_ready, TIMEOUT, "a cluster")
-        await create(master, "kept")
-
+        nodes = await form(lab, Network.new(1, operator=True), release)
         for node in nodes:
             await node.stop(signal.SIGTERM)
         master, worker = nodes = [Agent(node.machine) for node in nodes]
@@ -37,14 +72,32 @@ async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(release
             await node.start()
         await until(nodes, are_ready, TIMEOUT, "the upgraded cluster")
 
-        async def has_copy():
-            backups = json.loads(await kairos(worker.machine, "backup", "list", "--json"))
-            if not any(len(each["copies"]) == 2 for each in backups):
-                raise LabError("the worker has no backup")
-
-        await eventually(has_copy, TIMEOUT)
+        await copied_backup(worker)
         await master.machine.power_off()
-        await until([worker], lambda seen: sum(each["alive"] for each in seen[0]["machines"]) == 1, TIMEOUT, "the loss")
-        worker.machine.path(KEY_FILE).write_text(network.operator_key)
-        await kairos(worker.machine, "restore", "--to", "two", "--yes")
+        await until_alone(worker)
+        await run(worker, "restore", "--to", "two", "--yes")
         assert "kept" in await names(worker, "namespaces")
+
+
+async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_one_of_today_does_with_0_7_0(release_0_7_0):
+    network = Network.new(1, operator=True)
+    async with Lab() as lab:
+        one, two = await form(lab, network, release_0_7_0)
+        backup = await back_up(one, two, release_0_7_0)
+        await one.machine.power_off()
+        await two.stop(signal.SIGTERM)
+        two = Agent(two.machine)
+        await two.start()
+        await until_alone(two)
+        await run(two, "restore", backup, "--to", "two", "--yes")
+        assert "kept" in await names(two, "namespaces")
+        await run(two, "backup", "test", backup)
+
+        three = await add(lab, network, "three", "worker", release_0_7_0)
+        await until([three], are_ready, TIMEOUT, "a worker with 0.7.0")
+        backup = await back_up(two, three)
+        await create(two, "later")
+        await two.machine.power_off()
+        await until_alone(three)
+        await run(three, "restore", backup, "--to", "three", "--yes", program=release_0_7_0)
+        assert {"kept", "later"} <= await names(three, "namespaces")

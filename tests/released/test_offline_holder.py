@@ -7,9 +7,9 @@ import asyncio
 
 import pytest
 
-from kairos_testing.virtual import run
 from tests.offsite.mirrored import Mirrored
 from tests.simulation.test_offline_holders import NOTICED, data
+from tests.virtual_runs import run
 
 pytestmark = [pytest.mark.simulation, pytest.mark.thorough, pytest.mark.timeout(900)]
 
