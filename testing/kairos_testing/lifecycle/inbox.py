@@ -26,7 +26,7 @@ class Notifications:
     choices: list[Choice] = field(default_factory=list)
     restarts: list[Span] = field(default_factory=list)
     troubles: list[Span] = field(default_factory=list)
-    last_reset: float = 0.0
+    resets: list[float] = field(default_factory=list)
     foreign_since: dict[str, float] = field(default_factory=dict)  # senders that now report on another cluster
     noted: int = 0  # the messages that the transcript has
 

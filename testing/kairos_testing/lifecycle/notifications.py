@@ -44,7 +44,7 @@ async def add_destination(world: World) -> None:
     """Add the destination, or choose its senders again."""
     state = world.notifications
     if not live_senders(world):
-        state.last_reset = time.time()
+        state.resets.append(time.time())
     await world.terminal.run("notify", "add", state.url_of(DESTINATION), "--name", DESTINATION, "--format", "json")
     hosts = world.live if len(world.live) <= MAX_SENDERS else await world.masters()
     state.choices.append(Choice(time.time(), frozenset(host.name for host in hosts)))
@@ -53,7 +53,7 @@ async def add_destination(world: World) -> None:
 async def require_new_senders(world: World, since: float) -> None:
     """Record that a rebuild has chosen the senders, and wait for its test message. Raises Violation."""
     state = world.notifications
-    state.last_reset = since
+    state.resets.append(since)
     state.choices.append(Choice(time.time(), frozenset(host.name for host in world.live)))
 
     async def is_received() -> bool:
@@ -142,7 +142,7 @@ def history_of(world: World) -> History:
         machines=machines,
         restarts=state.restarts,
         troubles=state.troubles,
-        last_reset=state.last_reset,
+        resets=state.resets,
         began=world.began,
     )
 

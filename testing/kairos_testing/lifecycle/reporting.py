@@ -97,7 +97,7 @@ class History:
     machines: Mapping[str, MachineHistory] = field(default_factory=dict)
     restarts: Sequence[Span] = ()  # the steps in which agents may have restarted, and begun to count again
     troubles: Sequence[Span] = ()  # the moves with a fault, or in which the operator has left something broken
-    last_reset: float = 0.0  # when the last machine was lost that knew what had been reported
+    resets: Sequence[float] = ()  # each time that the last machine was lost that knew what had been reported
     began: float = 0.0  # before the cluster was formed
 
 
@@ -172,7 +172,7 @@ def problems_are_reported_once(history: History) -> Iterator[str]:
 
 
 def _may_repeat(history: History, first: Notice, second: Notice) -> bool:
-    if first.time < history.last_reset < second.time:
+    if any(first.time < each < second.time for each in history.resets):
         return True
     subject = history.machines.get(first.machine, MachineHistory())
     if any(first.time - MEMORY < each < second.time for each in subject.lost_disks):
@@ -210,4 +210,5 @@ def _has_struck(history: History, notice: Notice) -> bool:
 def open_problems(history: History) -> list[Notice]:
     """Return the problems whose end has not been reported, if a machine can still know of them."""
     last = {each.key: each for each in history.notices if each.code not in (APPLICATION, CA_EXPIRING)}
-    return [each for each in last.values() if each.is_open and each.time > history.last_reset]
+    last_reset = max(history.resets, default=0.0)
+    return [each for each in last.values() if each.is_open and each.time > last_reset]

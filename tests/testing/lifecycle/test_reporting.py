@@ -37,7 +37,13 @@ def test_a_loss_with_its_two_messages_is_right():
 
 def test_a_problem_without_its_end_stays_open_unless_all_senders_were_lost():
     assert open_problems(replace(LIFE, notices=[OPENED])) == [OPENED]
-    assert open_problems(replace(LIFE, notices=[OPENED], last_reset=1200)) == []
+    assert open_problems(replace(LIFE, notices=[OPENED], resets=[1200])) == []
+
+
+def test_a_message_may_repeat_only_if_all_senders_were_lost_in_between_also_after_a_later_loss():
+    notices = [OPENED, replace(OPENED, time=1240), ENDED]
+    assert violated(notices=notices, resets=[1200, 3000]) == []
+    assert violated(notices=notices, resets=[500, 3000]) == ["problems_are_reported_once"]
 
 
 @pytest.mark.parametrize("notices", [[], [replace(OPENED, time=1245)]], ids=["never", "late"])
