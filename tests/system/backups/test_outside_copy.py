@@ -61,14 +61,13 @@ async def test_the_outside_copy_brings_back_the_file_the_objects_the_names_and_t
     replacement = await new.add("replacement")
     await replacement.start()
     await new.wait_until_ready()
-    said = await new.kairos("restore", NAS, "--yes", code=1)
+    said = await new.kairos("restore", NAS, "--yes")
     assert "The cluster is restored on replacement" in said
-    assert f"the outside copy has not started: no machine has mounted {NAS}" in said
+    assert f"Not restored: the outside copy, because no machine has mounted {NAS}" in said
     assert "kept" in await eventually(lambda: names(replacement, "namespaces"), TIMEOUT)
     assert "192.0.2.9" in await new.kairos("name", "list")
     assert "phone may reach: nodes:443" in await new.kairos("vpn", "peers")
     assert "PersistentKeepalive = 25" in await new.kairos("vpn", "peer", "show", "phone")
-    shutil.copytree(laptop.machine.path(NAS), replacement.machine.path(NAS))
     assert "The WireGuard guest phone is back" in await new.kairos("restore", NAS, "--yes")
 
 

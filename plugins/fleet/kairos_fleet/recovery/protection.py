@@ -28,6 +28,10 @@ from kairos_fleet.restore_requests import Operation
 from kairos_sdk.offsite.destination import Destination
 
 
+class NotMountedError(FleetError):
+    """Only this computer has the directory of the old copy, as with a USB disk."""
+
+
 @dataclass(frozen=True, slots=True)
 class OwnFile:
     """The running cluster's file on this machine. `rebuilds` is the scope of the cluster that it was made from."""
@@ -105,7 +109,7 @@ def find_writer(signer: Signer, place: Destination, found: Found, former: str) -
         for peer in machines:
             if run_task(signer, peer, task="has-path", path=f"{directory}/{found.entry.file}"):
                 return Destination(url=directory), peer
-    raise FleetError(f"no machine has mounted {former if former.startswith('/') else place}")
+    raise NotMountedError(f"no machine has mounted {former if former.startswith('/') else place}")
 
 
 def mirror_command(place: Destination) -> str:

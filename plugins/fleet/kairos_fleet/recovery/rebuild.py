@@ -38,7 +38,15 @@ from kairos_fleet.recovery.database import NO_OBJECTS, require_support
 from kairos_fleet.recovery.definition import Rollback
 from kairos_fleet.recovery.old_setup import OldSetup
 from kairos_fleet.recovery.outside import Copies, Found, download_backup, later_backups, newest_of
-from kairos_fleet.recovery.protection import NewCopy, SetUpCopy, find_own_file, find_writer, grow_again, mirror_command
+from kairos_fleet.recovery.protection import (
+    NewCopy,
+    NotMountedError,
+    SetUpCopy,
+    find_own_file,
+    find_writer,
+    grow_again,
+    mirror_command,
+)
 from kairos_fleet.recovery.restore import Choice, restore_cluster
 from kairos_fleet.recovery.session import START, Session, Source
 from kairos_fleet.recovery.steps import FETCH_KUBECONFIG, print_lines
@@ -100,6 +108,7 @@ class Rebuilder:
         self._left_out: list[str] = []
         self._losses: list[str] = []
         self._errors: list[str] = []
+        self._waits_for_directory = False  # then a repeated command starts the copy
 
     def run(self) -> None:
         """Show the plan, and carry it out."""
@@ -139,7 +148,9 @@ class Rebuilder:
         else:
             lines.append("- This becomes the real cluster. For a rehearsal, add --drill.")
             if self._outside:
-                lines.append(f"- The cluster starts its own copy in {self._outside[0].place}.")
+                place = self._outside[0].place
+                condition = "" if place.is_bucket else ", if one of its machines has mounted that directory"
+                lines.append(f"- The cluster starts its own copy in {place}{condition}.")
         return lines
 
     def adapt_settings(self, layers: Sequence[Layer]) -> list[Layer]:
@@ -271,7 +282,7 @@ class Rebuilder:
             click.echo(f"{FETCH_KUBECONFIG} --replace")
         if self._errors:
             raise ControlError("\n".join([*self._errors, "To continue the rebuild, run this command again"]))
-        self._save(replace(state, is_complete=True))
+        self._save(replace(state, is_complete=not self._waits_for_directory))
         if state.is_drill:
             click.echo("The drill is complete. To make this the real cluster, run the command again without --drill.")
 
@@ -313,8 +324,12 @@ class Rebuilder:
         except KairosError as error:  # such as an access key that may only read
             if self._has_copy_elsewhere(copies.place):
                 return
-            reason = str(error).rstrip(".")
-            self._errors.append(f"the outside copy has not started: {reason}. Run: {mirror_command(copies.place)}")
+            advice = f"{str(error).rstrip('.')}. Run: {mirror_command(copies.place)}"
+            if isinstance(error, NotMountedError):  # as the plan has said
+                self._losses.append(f"the outside copy, because {advice}")
+                self._waits_for_directory = True
+            else:
+                self._errors.append(f"the outside copy has not started: {advice}")
 
     def _has_copy_elsewhere(self, place: Destination) -> bool:
         """Return True if the operator has set up a working copy in another place since an earlier attempt."""
