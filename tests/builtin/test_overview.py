@@ -28,6 +28,7 @@ def judged(message: str, remedy: str = "", *others: Finding) -> dict:
 @pytest.mark.parametrize(
     ("headline", "between", "detail"),
     [
+        ("node-1 reports: the disk /var of node-1 is nearly full", ": ", "2 MB of 32 GB are free"),
         ("c does not answer", "; ", "the other 4 are ready"),
         ("a does not answer", ", ", "so the cluster has no master: running pods continue"),
         ("node-2: k3s has ended", "", ""),

@@ -23,6 +23,9 @@ RESTORE = "kairos restore"
 _OUTAGES = "outages"  # the table of applications shows these findings
 _MOODS = {Severity.OK: "well", Severity.NOTE: "forming", Severity.WRONG: "wrong"}
 
+_SOURCE = re.compile(r"\S+( \S+)?: ")
+"""A start such as "node-2: " or "node-2 reports: ". Alone, it is not a useful headline."""
+
 _PLAIN_COMMAND = re.compile(r"(?:kairos|kubectl|timedatectl|journalctl|systemctl|ip) [\w ./=:@+-]+", re.ASCII)
 """A command that may get a copy button. It has no shell metacharacters, because users paste it as root."""
 
@@ -71,10 +74,10 @@ def difference(before: Document, now: Document) -> Document:
 
 def _verdict(verdict: Finding) -> Document:
     """Split the health summary into headline and detail: "node-3 does not answer; the other 4 are ready"."""
-    headline, *rest = re.split(r"; |: |, (?=so )| (?=\(and )", verdict.message, maxsplit=1)
-    if " " not in headline:  # in "node-2: k3s has ended", the name alone is not a useful headline
-        headline = verdict.message
-        rest = []
+    match = _SOURCE.match(verdict.message)
+    source = match[0] if match else ""
+    first, *rest = re.split(r"; |: |, (?=so )| (?=\(and )", verdict.message.removeprefix(source), maxsplit=1)
+    headline = source + first
     mood = "lost" if verdict.check == CABLE else _MOODS[verdict.verdict]
     return {"mood": mood, "headline": headline, "detail": "".join(rest)}
 

@@ -73,7 +73,7 @@ export const openReplace = ({ label, peer, successor }) => perform({
 
 export function openRemove({ label, peer, alive }) {
   const title = `Remove ${label}`, effect = alive
-    ? "A master drains the machine. Then Kubernetes and its data are deleted from the machine. To add it again, run “kairos join” on it."
+    ? "A master drains the machine. Then Kubernetes and its data are deleted from the machine. To add it again, run “sudo kairos join” on it."
     : "The machine is offline. If it is only off, switch it on instead. A removal from Kubernetes and the network gives up its local volumes.";
   perform({
     name: "remove-machine", values: { node: peer }, title, effect, label: "Remove the machine", isDangerous: true,

@@ -92,5 +92,6 @@ def describe_applied_settings(client: ApiClient, loss: Loss) -> Iterator[str]:
 
 
 def _some(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else ""
-    return ", ".join(names[:MAX_NAMED]) + more
+    more = [f"{len(names) - MAX_NAMED} more"] if len(names) > MAX_NAMED else []
+    *first, last = *names[:MAX_NAMED], *more
+    return f"{', '.join(first)} and {last}" if first else last
