@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from contextlib import suppress
 from itertools import count
 
 from kairos_app.control.node_report import NodeReport
@@ -19,6 +20,9 @@ logger = logging.getLogger(__name__)
 INTERVAL = 20.0
 """Seconds between two checks. A longer pause saves CPU time, and delays the report of a problem and of its end."""
 
+AFTER_ORDER = 0.5
+"""Seconds between two looks for the effect of a new order, until the next check. A shorter pause costs CPU time."""
+
 FURTHER_EVERY = 6
 """Checks after which the further problems are looked for, while there are none. That takes ten times as long."""
 
@@ -27,16 +31,31 @@ async def publish_findings(report: NodeReport, host: JobHost) -> None:
     """Run until cancelled. An unchanged entry causes no traffic."""
     shared = SharedFindings(host.redact)
     further: list[Finding] = []
+    for_bridges: list[Finding] = []
     has_failed = False
     for number in count():
-        await asyncio.sleep(INTERVAL)
         try:
+            await (_wait_for_remedy(report, host, for_bridges) if for_bridges else asyncio.sleep(INTERVAL))
             disks = await in_thread(lambda _: report.measure_disks())
             if further or number % FURTHER_EVERY == 0:
                 further = report.further_problems()
             problems = [*report.basic_problems(disks), *further]
-            publish_entry(host, TOPIC, shared.update(problems, report.for_bridges(), time.monotonic()))
+            for_bridges = report.for_bridges()
+            publish_entry(host, TOPIC, shared.update(problems, for_bridges, time.monotonic()))
         except Exception:  # a plugin's malformed finding must not stop the agent
             if not has_failed:
                 logger.exception("cannot publish this machine's findings")
             has_failed = True
+            for_bridges = []
+
+
+async def _wait_for_remedy(report: NodeReport, host: JobHost, published: list[Finding]) -> None:
+    """Wait for `INTERVAL`, or until a signed order has changed the findings. Their remedies send such orders."""
+    before = report.orders_version
+    with suppress(TimeoutError):
+        async with asyncio.timeout(INTERVAL):
+            async for _ in host.changes():
+                if report.orders_version != before:
+                    break
+            while report.for_bridges() == published:  # noqa: ASYNC110 - findings send no events
+                await asyncio.sleep(AFTER_ORDER)

@@ -25,7 +25,13 @@ from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused,
 from kairos_app.health.listed_members import examine_listed
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.port_forwarding import PortForward, examine_forward
-from kairos_app.health.shared_findings import TOPIC, findings_of_masters, problems_of_others, without_known
+from kairos_app.health.shared_findings import (
+    PENDING_APPROVAL,
+    TOPIC,
+    findings_of_masters,
+    problems_of_others,
+    without_known,
+)
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, judge_from_bridge, left_out
 from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
@@ -75,7 +81,7 @@ _CHECK_FAILED = FindingKind("check-failed", is_per_machine=True)
 _IN_MACHINE_HEALTH = (DISK_READ_ONLY, CLOCK_SKEW.code)
 """The problems that the job `machine-health` tells the other machines."""
 
-_UNKNOWN_TO_BRIDGES = ("vpn-pool-full", "machines-pending-approval")
+_UNKNOWN_TO_BRIDGES = ("vpn-pool-full", PENDING_APPROVAL)
 """The status' warnings about the cluster that do not follow from the ledger alone."""
 
 
@@ -327,6 +333,11 @@ class NodeReport:
         found = [each for each in of_agent if each.code in _UNKNOWN_TO_BRIDGES]
         found += _findings_of({name: job for name, job in node.parts.jobs.items() if self._may_lack_on_bridge(name)})
         return [self._named(each) for each in found if each.verdict is not Severity.OK and not _is_of_one_machine(each)]
+
+    @property
+    def orders_version(self) -> int:
+        """A number that changes with each new signed order."""
+        return self._node.trust.book.version if self._node.trust else 0
 
     def _may_lack_on_bridge(self, job: str) -> bool:
         """Return True if a bridge without root leaves a job out, or if the laptop may not have its plugin."""

@@ -30,6 +30,9 @@ SETTLING = 60.0
 REWORD = 900.0
 """Seconds after which the texts of unchanged findings are published again. Many contain a size or an age."""
 
+PENDING_APPROVAL = "machines-pending-approval"
+"""The code of the finding whose text is published with each change, because only that names its machines."""
+
 MAX_PROBLEMS = 4
 MAX_OF_JOBS = 20
 
@@ -64,7 +67,8 @@ class SharedFindings:
         """Take in the result of a check, and return the entry to publish."""
         self._since = {key: self._since.get(key, now) for key in map(key_of, problems)}
         lasting = [each for each in problems if not _may_be_effect(each) or now - self._since[key_of(each)] >= SETTLING]
-        content = [(key_of(each), each.verdict) for each in (*lasting, *of_jobs)]
+        keys = [(key_of(each), each.verdict) for each in (*lasting, *of_jobs)]
+        content = keys, [each.message for each in of_jobs if each.code == PENDING_APPROVAL]
         if content != self._content or now - self._worded >= REWORD:
             self._content = content
             self._worded = now

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_app.health.shared_findings import (
+    PENDING_APPROVAL,
     REWORD,
     SETTLING,
     SharedFindings,
@@ -49,6 +50,14 @@ def test_a_problem_that_a_restart_may_explain_must_last():
     assert shared.update([DOWN, FULL], [], SETTLING) == {"problems": [FULL.message, DOWN.message]}
     assert shared.update([], [], SETTLING + 1) is None
     assert shared.update([DOWN], [], SETTLING + 2) is None
+
+
+def test_a_changed_list_of_pending_machines_is_published_at_once():
+    shared = SharedFindings(str)
+    for now, names in enumerate(["a, b", "b"]):
+        pending = Finding("door", Severity.NOTE, f"machines pending approval: {names}", code=PENDING_APPROVAL)
+        [row] = shared.update([], [pending], now)["of_jobs"]
+        assert row["message"] == pending.message
 
 
 def test_a_changed_number_is_published_only_after_a_while():

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kairos_testing.lifecycle.membership import ensure_workers
+from kairos_testing.lifecycle.membership import ensure_workers, file_of, new_host, prepare
 from kairos_testing.lifecycle.new_bridge import ask_new_bridge, require_same_problems
 from kairos_testing.lifecycle.runner import form_cluster
 from kairos_testing.lifecycle.virtual import new_world
@@ -42,3 +42,25 @@ async def problems(lab):
 
 def test_a_new_bridge_reports_a_full_disk_a_wrong_clock_a_note_of_the_master_and_an_offline_machine():
     run(problems)
+
+
+async def admission(lab):
+    world = await new_world(lab, 1, is_verbose=False)
+    await form_cluster(world)
+    await world.terminal.run("rotate", "--yes")
+    host = await new_host(world)
+    await prepare(world, host, world.engine.first_version)
+    await host.install(file_of(world, {}))
+
+    async def is_published():
+        return "pending approval" in await world.terminal.read("ledger", "get", "findings")
+
+    await world.until("the master tells the bridges of the new machine", is_published)
+    await world.terminal.run("admit", (await host.get("status"))["me"]["peer"], "--yes")
+    await asyncio.sleep(1)
+    status = await world.terminal.read("status")
+    assert "pending approval" not in status, status
+
+
+def test_a_machine_is_no_longer_shown_as_pending_right_after_its_approval():
+    run(admission)

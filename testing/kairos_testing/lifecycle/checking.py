@@ -39,8 +39,9 @@ _NO_REPAIRS = (
     "volume",
     "image",
     "notify",
+    "admit",
 )
-"""Commands that only show something, need a fixed cause, give up a machine that is only off, or need data or a URL."""
+"""Commands that only show something, need a fixed cause, give up a machine that is only off, or need further input."""
 
 
 async def check(world: World) -> None:
