@@ -26,9 +26,9 @@ _ONLY_OLDER_BACKUPS = re.compile(
     r"(?P<claim>\S+) (?:has had newer data than any online machine holds:|may have a newer backup on) .*\n"
     r" +The newest that is online, .*: kairos (?P<advice>volume restore .*)"
 )
-_ONLY_OUTSIDE = re.compile(
-    r"no online machine has a backup of (\S+), but the copy outside the cluster has one .*\n"
-    r"Error: not restored: \1\. "
+_NO_BACKUP_ONLINE = re.compile(
+    r"(?:no online machine has a backup of (\S+), but the copy outside the cluster has one "
+    r"|(\S+) may have a backup on ).*\nError: not restored: (?:\1|\2)\. "
 )
 
 
@@ -45,6 +45,10 @@ class Outcome:
         if self.code:
             raise Violation(f"`{self.line}` failed with {self.code}: {last_line(self.text)}")
         return self.text
+
+    def lacks_only_a_backup(self) -> bool:
+        """Return True if the command has failed only at its end, because no online machine has a volume's backup."""
+        return _NO_BACKUP_ONLINE.search(self.text) is not None
 
 
 class Laptops:
@@ -128,7 +132,7 @@ class Terminal:
         outcome = await self._follow(line, process)
         if is_on_laptop:
             await self.laptops.close()
-        if _ONLY_OUTSIDE.search(outcome.text):  # the machine is removed, and `repair_volumes` restores the volume
+        if outcome.lacks_only_a_backup():  # the machine is removed, and `repair_volumes` restores the volume
             return Outcome(outcome.line, 0, outcome.text)
         found = _ONLY_OLDER_BACKUPS.search(outcome.text)
         if found is None or not last_line(outcome.text).startswith(f"not restored: {found['claim']}. "):
