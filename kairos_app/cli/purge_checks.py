@@ -183,7 +183,7 @@ async def _probe_agent(cluster: SavedCluster, peer: PeerId) -> _Answer:
     answers = dict(zip(places, await asyncio.gather(*map(_connect, places)), strict=True))
     if _Answer.RUNNING in answers.values():
         return _Answer.RUNNING
-    # At any other address, a router or a stranger may have refused.
+    # At any other address, a router or an unknown host may have refused.
     if addresses and (peer in cluster.neighbours or ip_address(addresses[0].host).is_global):
         return answers.get(addresses[0], _Answer.UNKNOWN)
     return _Answer.UNKNOWN

@@ -52,7 +52,7 @@ class SavedCluster:
     addresses: Mapping[PeerId, Sequence[Address]]
     """Where the agents of the machines have listened. The first address of each is its own, and not its router's."""
     neighbours: frozenset[PeerId] = field(default=frozenset(), kw_only=True)
-    """The machines with the same site and router as this one. The private address of any other may be a stranger's."""
+    """The machines with the same site and router as this one. The private address of any other may be anybody's."""
 
 
 def served_clusters(state: Path, config: Config | None, plugins: PluginRegistry) -> list[SavedCluster]:
