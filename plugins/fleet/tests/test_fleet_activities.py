@@ -6,7 +6,8 @@ from dataclasses import replace
 import pytest
 from kairos_fleet.job import FleetJob
 from kairos_fleet.restore.activities import restore_activity
-from kairos_fleet.restore_requests import Operation, Progress, Request, Task
+from kairos_fleet.restore.job import RestoreJob
+from kairos_fleet.restore_requests import TOPIC, Operation, Progress, Request, Task
 from kairos_fleet.rollout import state
 from kairos_fleet.rollout.activities import rollout_activities
 from kairos_fleet.rollout.order import Mode, Order, key_of
@@ -79,6 +80,20 @@ def test_a_change_of_masters_is_listed_until_they_have_been_ready(cluster, sent,
     parsed = sent and Request.from_json(sent.to_json())
     found = restore_activity(cluster, parsed, members, {MASTER: Progress(generation=2), WORKER: progress})
     assert (found and (found.kind, found.state)) == expected
+
+
+def test_a_master_that_has_been_offline_for_a_day_does_not_revive_its_addition():
+    assert restore_activity(GROWN, GROW, {MASTER: Member(MASTER)}, {MASTER: Progress(generation=2)}) is None
+
+
+@pytest.mark.parametrize(("entry", "is_starting"), [(None, False), ({"generation": 1}, True)], ids=["expired", "kept"])
+async def test_a_master_that_boots_after_a_day_does_not_revive_its_restore(tmp_path, entry, is_starting):
+    host = FakeJobHost(tmp_path)
+    host.cluster = replace(RESTORED, masters=frozenset({host.me.peer}), has_data=True)
+    host.publish(TOPIC, entry)
+    async with running(RestoreJob(), host):
+        await host.wait_until(lambda: host.published(TOPIC).get(host.me.peer, {}).get("generation") == 2)
+        assert host.published(TOPIC)[host.me.peer]["is_starting"] is is_starting
 
 
 async def test_a_bridge_lists_a_rollout_before_its_job_has_noticed_the_cluster(tmp_path):

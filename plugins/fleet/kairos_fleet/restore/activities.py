@@ -29,7 +29,7 @@ def restore_activity(
     elif cluster.is_paused:
         busy = []
         message = "the API server is paused until the command continues"
-    elif request and (busy := _starting_masters(cluster, request, progress)):
+    elif request and (busy := _starting_masters(cluster, request, members, progress)):
         message = "starting Kubernetes on the new masters"
     else:
         return None
@@ -53,8 +53,13 @@ def _is_working(cluster: ClusterInfo, request: Request, progress: Progress) -> b
     return has_begun and request.generation == cluster.generation
 
 
-def _starting_masters(cluster: ClusterInfo, request: Request, progress: Mapping[PeerId, Progress]) -> list[PeerId]:
-    """Return the masters that have not been ready yet in the generation to which the request has led."""
+def _starting_masters(
+    cluster: ClusterInfo, request: Request, members: Mapping[PeerId, Member], progress: Mapping[PeerId, Progress]
+) -> list[PeerId]:
+    """Return the masters that have not been ready yet in the generation to which the request has led.
+
+    A master that has been offline for a day is no member, and its progress has expired.
+    """
     if cluster.generation != request.generation + 1:
         return []
     if request.task is Task.PREPARE_GROWTH:
@@ -63,7 +68,7 @@ def _starting_masters(cluster: ClusterInfo, request: Request, progress: Mapping[
         masters = [peer for peer in cluster.masters if str(peer) == request.node]
     else:
         return []
-    reports = {peer: progress.get(peer, Progress()) for peer in masters}
+    reports = {peer: progress.get(peer, Progress()) for peer in masters if peer in members}
     return [peer for peer, each in reports.items() if each.generation < cluster.generation or each.is_starting]
 
 

@@ -40,7 +40,8 @@ class RestoreJob(Job):
         self.host = host
         self._request = None
         staging = Staging(host.state_directory)
-        self._progress = Progress.from_json(host.cluster_entries(TOPIC).get(host.me.peer, {}))
+        entry = host.cluster_entries(TOPIC).get(host.me.peer)
+        self._progress = Progress.from_json(entry or {})
         self._clear_abandoned_work(host)
         await staging.load()
         async with asyncio.TaskGroup() as tasks:
@@ -55,6 +56,7 @@ class RestoreJob(Job):
                     if rejoining is not None:
                         rejoining.cancel()
                     rejoining = tasks.create_task(_rejoin(host))
+                has_expired = origin is None and entry is None  # after a day without power, no change is recent
                 origin = cluster.origin
                 if (request := _request_for(host, cluster, self._request)) != self._request:
                     if work is not None and self._request is not None and self._request.task is Task.STAGE:
@@ -63,7 +65,7 @@ class RestoreJob(Job):
                     work = tasks.create_task(self._answer(host, staging, request, work))
                 is_ready = cluster.has_data and host.engine_state is EngineState.READY and not cluster.is_paused
                 generation = cluster.generation if cluster.has_data else 0
-                is_new = self._progress.is_starting or generation != self._progress.generation
+                is_new = self._progress.is_starting or (generation != self._progress.generation and not has_expired)
                 is_starting = cluster.has_data and is_new and not is_ready
                 self._publish(
                     host, generation=generation, has_data=cluster.has_data, is_ready=is_ready, is_starting=is_starting
