@@ -100,6 +100,13 @@ def test_the_backup_health_check_describes_the_newest_backup(
     assert [f"{each.verdict}: {each.message}" for each in health.findings()] == [expected]
 
 
+@pytest.mark.parametrize(("is_ready", "command"), [(True, "kairos backup create"), (False, "kairos status --watch")])
+def test_a_new_backup_is_advised_only_if_a_master_can_take_it(is_ready: bool, command: str) -> None:
+    health = Health(now=3600 * 99 + DAY, newest=record(99), copies=("one",), has_ready_master=is_ready)
+    [finding] = health.findings()
+    assert (finding.code, finding.commands) == ("backup-too-old", (command,))
+
+
 @pytest.mark.parametrize(
     ("masters", "workers", "problem"),
     [

@@ -18,6 +18,7 @@ from kairos_fleet.backup.record import Listed, Record, request_to_sign
 from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message, ask, number
+from kairos_fleet.restore_requests import TOPIC as RESTORE_TOPIC
 from kairos_fleet.settings import BackupSettings
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
@@ -33,6 +34,8 @@ LIST_TIMEOUT = 6.0
 
 MAX_ASKED = 16
 """Machines that a listing asks, so that its cost does not grow with the cluster."""
+
+_SEE_STATUS = ". See: kairos status"
 
 MAX_RECORDS = 64
 """Records in one machine's answer. The signature of each must be verified."""
@@ -104,9 +107,9 @@ class Backups:
                 answer = self._create_for(me, request) if peer == me else ask(self.host, peer, request, CREATE_TIMEOUT)
                 return Record.from_json((await answer).get("record"))
             except KairosError as error:
-                problems.append(f"{self._names([peer])[0]}: {error}")
+                problems.append(f"{self._names([peer])[0]}: {error}".removesuffix(_SEE_STATUS))
         reason = "; ".join(problems).rstrip(".") or "no master answers"
-        raise FleetError(f"cannot take a backup: {reason}. See: kairos status")
+        raise FleetError(f"cannot take a backup: {reason}{_SEE_STATUS}")
 
     async def listing(self) -> list[Listed]:
         """Ask the masters and the machines with copies for their backups. Return the valid ones, newest first."""
@@ -196,9 +199,15 @@ class Backups:
             is_expected=any(entry.get("interval") for entry in entries.values()),
             is_enabled=self.settings.enable and not (entries and not any(e.get("interval") for e in entries.values())),
             is_starting=self.host.engine is not None and time.monotonic() < self._started + GRACE,
+            has_ready_master=self._has_ready_master(),
             has_other_machines=has_expired or bool(able),
             offline=() if any(map(seen.is_reachable, able)) else sorted(map(name, able))[:5],
         )
+
+    def _has_ready_master(self) -> bool:
+        entries = self.host.cluster_entries(RESTORE_TOPIC)
+        # A master without an entry has an older version, or is about to publish one.
+        return any(peer not in entries or entries[peer].get("is_ready") for peer in self.host.online_masters())
 
     def examine(self) -> list[Finding]:
         """Return a finding if this machine had no room for a copy of the newest backup."""

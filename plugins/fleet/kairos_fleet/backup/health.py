@@ -18,6 +18,7 @@ GRACE = 120.0
 
 _BACKUP_FAILING = FindingKind("backup-failing", delay=600, notifies_as_note=True)
 _BACKUP_TOO_OLD = FindingKind("backup-too-old", delay=600)
+_WAIT_FOR_MASTER = Remedy("a master takes a new one as soon as it is ready. See: ", Command("kairos status --watch"))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -37,6 +38,7 @@ class Health:
     is_expected: bool = False  # a master takes backups
     is_enabled: bool = True
     is_starting: bool = False
+    has_ready_master: bool = True  # only such a master can take a backup
     is_external: bool = False  # a master takes no backups, because the data is in an external database
     tested: int = 0  # the Unix time of the last passed `kairos backup test`
     has_other_machines: bool = True  # that could hold a copy
@@ -111,7 +113,8 @@ class Health:
             )
         if self.is_old and not self.is_starting:
             message = f"the newest backup is too old: it was taken {self._age(newest)}"
-            yield Finding(CHECK, Severity.WRONG, message, Command("kairos backup create"), kind=_BACKUP_TOO_OLD)
+            advice = Command("kairos backup create") if self.has_ready_master else _WAIT_FOR_MASTER
+            yield Finding(CHECK, Severity.WRONG, message, advice, kind=_BACKUP_TOO_OLD)
         if self.copies or self.is_starting or (abs(self.now - newest.time) < GRACE and not self.copy_error):
             return
         message = "the newest backup has no copy off the master"
