@@ -27,12 +27,23 @@ async def publish_master_report(
     stale_cordons: Callable[[], frozenset[str]] = frozenset,
     expired: Callable[[], Mapping[PeerId, str]] = dict,
 ) -> None:
-    """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a master."""
+    """Keep this node's entry in the ledger bucket `master-reports` up to date while it is a master.
+
+    Until a new master is ready, it repeats which Nodes the earlier masters have reported as deleted. Otherwise those
+    machines would count as offline again during each restore or move.
+    """
     deleted: DeletedNodes | None = None
+    inherited: frozenset[PeerId] = frozenset()
     while True:
         await asyncio.sleep(REPORT_INTERVAL)
         local = reconciler.actions.local
         decision = reconciler.actions.decision
+        situation = Situation(reconciler.view, decision)
+        if driver.me not in situation.masters:
+            inherited = read_master_reports(driver, situation).deleted
+        elif inherited:
+            _publish(driver, replace(_report_of(driver, driver.me), deleted=inherited))
+            inherited = frozenset()
         status = local.engine
         if status.state is not EngineState.READY or not status.nodes:
             continue
