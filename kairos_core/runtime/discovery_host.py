@@ -24,7 +24,11 @@ if TYPE_CHECKING:
 
 
 ALONE = 30.0
-"""Seconds without any peer after which the clock-free name is announced too: our clock may be wrong."""
+"""Seconds without any peer after which the clock-free name is announced too: our clock may be wrong.
+
+Observers can recognize the network by that name. A node that may create a cluster alone still announces it at once,
+because it would otherwise create a second one before the first could find it.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +131,8 @@ class NodeDiscoveryHost(DiscoveryHost):
         return self._shared.state_directory if self._shared is not None else None
 
     def names(self) -> RendezvousNames:
-        is_alone = not self._driver.gossip.membership.alive() and time.monotonic() - self._started > ALONE
+        is_due = time.monotonic() - self._started > ALONE or self._callbacks.may_start_alone()
+        is_alone = is_due and not self._driver.gossip.membership.alive()
         rendezvous = self._keyring.rendezvous(self._driver.clock.now(), join=is_alone)
         return RendezvousNames(rendezvous.announce, rendezvous.accept)
 

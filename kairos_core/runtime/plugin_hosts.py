@@ -47,6 +47,8 @@ class NodeCallbacks:
     listed: ListedMembers | None = field(default=None, kw_only=True)
     external_address: Callable[[], Address | None] = field(default=lambda: None, kw_only=True)
     is_bridge: bool = field(default=False, kw_only=True)
+    may_start_alone: Callable[[], bool] = field(default=lambda: False, kw_only=True)
+    """Returns True if this node has no cluster yet, and would create one without any other node."""
     overlays: Collection[Network] = field(default=(), kw_only=True)
     """The network plugins with the feature `overlay`."""
     vpn_subnet: IPv4Network | None = field(default=None, kw_only=True)

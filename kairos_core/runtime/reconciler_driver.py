@@ -112,6 +112,13 @@ class ReconcilerDriver:
         return self.spec.rules.votes and self.actions.decision is None
 
     @property
+    def may_start_alone(self) -> bool:
+        """True if this node knows no cluster yet, and needs no other node to elect one."""
+        rules = self.spec.rules
+        is_new = self.is_waiting and self.actions.local.durable.ballots.decided is None
+        return is_new and max(rules.quorum, rules.nodes_to_start) == 1
+
+    @property
     def search_reason(self) -> str:
         """Why commands should wait for this machine to reach a cluster; "" if it has, or there is no such reason."""
         wait = self.reconciler.listed.wait(time.monotonic())
