@@ -91,6 +91,8 @@ async def check(world: World) -> None:
     require_no_crash(world)
     model.may_need_repair = False
     model.recent.clear()
+    if not model.tolerates_halt:
+        model.left_with = {name: each for name, each in model.left_with.items() if name in world.absent}
     for host in world.live:
         host.checked_starts = len(world.engine.starts(host.machine))
 

@@ -69,6 +69,7 @@ async def long_absence(world: World, command: Process | None, bystanders: list[H
     """A worker stays off for several steps."""
     [host] = await ensure_workers(world, 1)
     await switch_off(world, host)
+    world.model.left_with.setdefault(host.name, world.model.definition)
     world.absent[host.name] = world.random.randint(2, 4)
 
 

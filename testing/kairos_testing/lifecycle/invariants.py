@@ -19,6 +19,7 @@ left machines different, the status' advice must repair them. Other modules chec
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Set
+from dataclasses import replace
 
 from kairos_testing.lifecycle.adapter import KubernetesProcess
 from kairos_testing.lifecycle.copies import backups_have_copies, warnings_about_copies
@@ -77,10 +78,17 @@ def images_have_two_holders(model: Model, seen: Observation) -> Iterator[str]:
 
 
 def machines_run_the_definition(model: Model, seen: Observation) -> Iterator[str]:
-    """Every live machine runs the definition, and a new machine or master had it at its first start."""
+    """Every live machine runs the definition, and a new machine or master had it at its first start.
+
+    A halted rollout of settings changes no machine. So one that returns meanwhile keeps the settings that it left with.
+    """
+    is_halted = model.tolerates_halt and any(each["status"] == "halted" for each in seen.rollouts)
     for name, machine in seen.machines.items():
+        allowed = {model.definition}
+        if is_halted and name in model.left_with:
+            allowed.add(replace(model.left_with[name], version=model.definition.version))
         if machine.process is not None:
-            yield from (f"{name} runs {each}" for each in _deviations(model, machine.process, {model.definition}))
+            yield from (f"{name} runs {each}" for each in _deviations(model, machine.process, allowed))
         elif machine.is_on:
             yield f"{name} runs no Kubernetes"
         if machine.is_on and machine.build != model.build:

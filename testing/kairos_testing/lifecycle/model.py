@@ -138,6 +138,7 @@ class Model:
     replaced: set[str] = field(default_factory=set)  # the machines that have taken over from a namesake
     kept_nodes: dict[str, str] = field(default_factory=dict)  # machines by Node, where `node replace` kept a suffix
     has_rival_copy: bool = False  # an old cluster has written after its rebuild, so a restore must name its backup
+    left_with: dict[str, Definition] = field(default_factory=dict)  # by machine: the one when its absence began
     halt: Halt | None = None
     tolerates_halt: bool = False  # the operator knows of it, and does something else first
     may_need_repair: bool = False  # the operator has left machines different, so the status may ask for a command

@@ -113,6 +113,15 @@ def test_a_halted_rollout_must_be_shown_and_must_not_go_on(model):
     assert "the halted rollout went on" in problems_of(model, replace(seen, rollouts=[further]))[0]
 
 
+def test_a_machine_that_was_absent_keeps_its_settings_only_while_a_rollout_is_halted(model):
+    model.halt, model.tolerates_halt = Halt(id="r", failed=frozenset({"one"})), True
+    seen = replace(SOUND, **running(max_pods=None), rollouts=[HALTED], complaints=["the rollout has halted"])
+    assert "one runs with max-pods None" in problems_of(model, seen)[0]
+    model.left_with["one"] = Definition(version="v1.34.1")
+    assert problems_of(model, seen) == []
+    assert "one runs with max-pods None" in problems_of(model, replace(seen, rollouts=[]))[0]
+
+
 def test_only_advice_that_can_repair_something_is_followed():
     complaints = [
         "halted -> fix the cause, then run: kairos rollout resume settings. To undo it: kairos rollout undo settings",
