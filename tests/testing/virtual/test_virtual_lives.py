@@ -80,6 +80,13 @@ def test_the_only_master_takes_over_from_a_lost_node_with_labels(runner):
     assert not result.failure, result.describe()
 
 
+@pytest.mark.thorough
+def test_a_slow_machine_is_repaired_if_it_finishes_its_turn_after_an_abort(runner):
+    result = play_virtual(runner, 13144, moves("interrupt:71"), conditions=["small"])
+    assert not result.failure, result.describe()
+    assert any("$ kairos apply --yes" in line for line in result.transcript), result.describe()
+
+
 def test_volume_backups_that_were_turned_on_after_an_adoption_stay_on_if_the_ledger_is_lost(runner):
     result = play_virtual(runner, 11603, moves("volume-backup:1 restore-on-new:594"), conditions=["adopted"])
     assert not result.failure, result.describe()

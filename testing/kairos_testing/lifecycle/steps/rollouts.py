@@ -157,10 +157,9 @@ async def interrupt(world: World) -> None:
     async def has_finished() -> bool:
         return (await steps()).isdisjoint(("applying", "reverting"))
 
-    if kind == "kubernetes":  # once a master has the new version, the way to one version leads forward
-        await world.until("the turn has ended", has_finished)
-        if "done" in await steps():
-            world.model.define(change.result)
+    await world.until("the turn has ended", has_finished)  # until then, a slow machine may seem to need no repair
+    if kind == "kubernetes" and "done" in await steps():  # once a master has the new version, the way leads forward
+        world.model.define(change.result)
 
 
 async def undo(world: World) -> None:
