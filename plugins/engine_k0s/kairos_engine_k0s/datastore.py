@@ -20,9 +20,11 @@ from pathlib import Path
 from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, sync_to_disk
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
+from kairos_engine_k0s.former_cluster import leave_former_cluster
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
 from kairos_engine_k0s.launch import ADMIN, CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
-from kairos_engine_k0s.tokens import authority_in, shared_tokens
+from kairos_engine_k0s.membership import known_authority
+from kairos_engine_k0s.tokens import shared_tokens
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
@@ -106,6 +108,9 @@ class K0sDatastore(Datastore):
                         await self._create_data(files, launch, work)
                     elif service := self._disk.state().service:
                         await self._supervisor.stop(service)
+                    known = await asyncio.to_thread(known_authority, self._disk, launch)
+                    if known not in ("", files.read("ca.crt").decode().strip()):
+                        await leave_former_cluster(self._disk, launch)
                     await finish_in_thread(self._move_into_place, files, launch, work / "data")
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
                         await finish_in_thread(self._disk.write, own)
@@ -155,8 +160,7 @@ class K0sDatastore(Datastore):
         for name, target in zip(_STATE, (TOKENS, REVOCATIONS), strict=True):
             self._disk.write(File(target, files.read(name).decode()))
         self._disk.write(File(RESTORED, ""))
-        known = self._disk.read(f"{data}/pki/ca.crt") or authority_in(self._disk.read(f"{data}/{KUBELET_CONFIG}") or "")
-        is_foreign = known.strip() != files.read("ca.crt").decode().strip()
+        is_foreign = known_authority(self._disk, launch) != files.read("ca.crt").decode().strip()
         of_kubelet = (f"{data}/{KUBELET_CONFIG}", f"{launch.kubelet_directory}/pki") if is_foreign else ()
         for name in (*of_kubelet, f"{data}/etcd", f"{data}/pki"):
             self._retire(name)

@@ -39,6 +39,7 @@ from kairos_engine_k0s.configuration import spec_of
 from kairos_engine_k0s.continuity import controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.dual_stack import check_node_addresses
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
+from kairos_engine_k0s.former_cluster import leave_former_cluster
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
 from kairos_engine_k0s.launch import (
@@ -53,7 +54,7 @@ from kairos_engine_k0s.launch import (
 from kairos_engine_k0s.launch_builder import LaunchBuilder
 from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
-from kairos_engine_k0s.membership import has_new_token, rejoin_advice
+from kairos_engine_k0s.membership import has_new_token, has_token_of_another_cluster, rejoin_advice
 from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
@@ -136,10 +137,14 @@ class K0sEngine(Engine):
         self._health.failure.forget()  # k0s may restart
         self._program = await asyncio.to_thread(self._find_or_install)
         state = await asyncio.to_thread(self._disk.state)
+        is_moving = await asyncio.to_thread(has_token_of_another_cluster, self._disk, lasting)
         if state.service and state.service != launch.service:
             await self._supervisor.stop(state.service)
             if plan.join and not launch.is_controller:
                 await finish_in_thread(self._retire_controller, state.data_directory)
+        if is_moving:
+            await self._supervisor.stop(launch.service)
+            await leave_former_cluster(self._disk, launch)
         await create_users(self._disk, launch)
         if await asyncio.to_thread(is_kubelet_locked_out, self._disk, launch):
             _log.warning("the kubelet's certificate has expired; k0s requests a new one")

@@ -107,7 +107,7 @@ class LaunchBuilder:
         self.mounts(lasting).require()
         if lasting.is_controller:
             require_unmoved(self._disk, lasting.data_directory, "pki/ca.key")
-        check_cluster(self._disk, lasting)
+        check_cluster(self._disk, lasting, plan)
         may_add = lasting.is_first and not self.controller.in_force.replace_args
         token = rejoin_token(self._disk, lasting, plan) if may_add else None
         launch = lasting.with_token(token) if token else lasting

@@ -73,23 +73,37 @@ def rejoin_advice(disk: Disk, launch: Launch, plan: NodePlan) -> str:
     )
 
 
-def check_cluster(disk: Disk, launch: Launch) -> None:
-    """Reject a join token for a different cluster, because k0s would stay in the old one. Raises EngineError.
+def has_token_of_another_cluster(disk: Disk, launch: Launch) -> bool:
+    """Return True if k0s knows one certificate authority, and its join token has another. Raises EngineError."""
+    if launch.token is None or not (known := known_authority(disk, launch)):
+        return False
+    return known != authority_of(launch.token.content).strip()
+
+
+def known_authority(disk: Disk, launch: Launch) -> str:
+    """Return the certificate authority that k0s has on this machine, or "". Raises EngineError."""
+    data = launch.data_directory
+    return (disk.read(f"{data}/pki/ca.crt") or authority_in(disk.read(f"{data}/{KUBELET_CONFIG}") or "")).strip()
+
+
+def check_cluster(disk: Disk, launch: Launch, plan: NodePlan) -> None:
+    """Reject a join token for a different cluster, unless this node can follow its masters there. Raises EngineError.
+
+    It cannot if the token is the user's, or if it would serve the data of the old cluster.
 
     Before 1.33, a worker keeps the certificate authority of the first token that it tries, even if joining fails. Such
     a leftover is removed, else k0s could not join with the right token either.
     """
-    kept = f"{launch.data_directory}/pki/ca.crt"
-    kubelet = disk.read(f"{launch.data_directory}/{KUBELET_CONFIG}")
-    authority = disk.read(kept) or authority_in(kubelet or "")
-    if not launch.token or not authority or authority.strip() == authority_of(launch.token.content).strip():
+    if not has_token_of_another_cluster(disk, launch):
         return
-    if kubelet is not None or _exists(disk, launch, _CA_KEY):
+    has_key = _exists(disk, launch, _CA_KEY)
+    if not has_key and not _exists(disk, launch, KUBELET_CONFIG):
+        disk.remove(f"{launch.data_directory}/pki/ca.crt")
+    elif plan.join is None or (launch.is_controller and has_key):
         raise EngineError(
             "this machine is already in another k0s cluster, and k0s would stay in it. "
             "If that cluster's data is no longer needed, run: kairos engine stop; k0s reset"
         )
-    disk.remove(kept)
 
 
 def has_new_token(disk: Disk, launch: Launch) -> bool:

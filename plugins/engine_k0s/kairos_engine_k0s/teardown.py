@@ -32,7 +32,7 @@ from kairos_sdk.service.installed_files import Disk
 CHAINS = ("KUBE-", "CNI-")
 """The prefixes of the iptables chains that are deleted. They would keep sending this machine's ports to pods."""
 
-KEYS = ("pki", "etcd", "db", "kubelet*.conf", "kubelet/pki", "*.until-*", "kairos-restore")
+KEYS = ("pki", "etcd", "db", "kubelet*.conf", "kubelet/pki*", "*.until-*", "kairos-restore")
 """The parts of the data directory that have the cluster's keys and Secrets."""
 
 OTHER_DATA = (

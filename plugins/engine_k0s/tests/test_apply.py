@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -99,18 +100,42 @@ async def test_a_new_join_token_restarts_k0s_only_if_the_node_has_not_joined_yet
     assert (machine.root / "etc/k0s/token").stat().st_mode & 0o777 == 0o600
 
 
-async def test_apply_changes_nothing_on_a_machine_that_belongs_to_another_cluster(
-    machine: Machine, make_token: Make
-) -> None:
-    await machine.engine().apply(_worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="ONE\n")))
-    machine.write("var/lib/k0s/kubelet.conf", "clusters: [{cluster: {certificate-authority-data: T05FCg==}}]")
-    before = (machine.root / "etc/k0s/token").read_text()
+IN_CLUSTER_ONE = "clusters: [{cluster: {certificate-authority-data: T05FCg==}}]"
+
+
+async def test_apply_changes_nothing_for_the_users_token_of_another_cluster(machine: Machine, make_token: Make) -> None:
+    one, two = (make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority=each) for each in ("ONE\n", "TWO\n"))
+    plan = NodePlan(Role.WORKER, "a", Attachment())
+    await machine.engine(one).apply(plan)
+    machine.write("var/lib/k0s/kubelet.conf", IN_CLUSTER_ONE)
     machine.supervisor.orders()
-    other = make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="TWO\n")
     with pytest.raises(EngineError, match="another k0s cluster"):
-        await machine.engine().apply(_worker(other))
+        await machine.engine(two).apply(plan)
     assert machine.supervisor.orders() == []
-    assert (machine.root / "etc/k0s/token").read_text() == before
+    assert (machine.root / "etc/k0s/token").read_text() == one
+
+
+async def test_a_master_of_one_cluster_joins_another_only_as_a_worker(machine: Machine, make_token: Make) -> None:
+    await machine.engine().apply(MASTER)
+    of_cluster = ("etcd/member/snap/db", "pki/ca.key", "kubelet/pki/kubelet-client-current.pem")
+    for name in (*of_cluster, "worker-profile.yaml", "images/bundle.tar"):
+        machine.write(f"var/lib/k0s/{name}", "")
+    machine.write("var/lib/k0s/pki/ca.crt", "ONE\n")
+    machine.write("var/lib/k0s/kubelet.conf", IN_CLUSTER_ONE)
+    machine.write("etc/cni/net.d/10-kuberouter.conflist", "")
+    machine.supervisor.orders()
+    plan = _worker(make_token("kubelet-bootstrap", "https://10.1.0.1:6443", authority="TWO\n"))
+    with pytest.raises(EngineError, match="another k0s cluster"):
+        await machine.engine().apply(replace(plan, role=Role.HA))
+    assert machine.supervisor.orders() == []
+
+    await machine.engine().apply(plan)
+    assert machine.supervisor.orders() == ["stop k0scontroller", "stop k0sworker", "restart k0sworker"]
+    data = machine.root / "var/lib/k0s"
+    files = {str(each.relative_to(data)) for each in data.rglob("*") if each.is_file()}
+    assert {name for name in files if ".until-" not in name} == {"images/bundle.tar"}
+    assert {re.sub(r"\.until-[\d-]+", "", name) for name in files} >= set(of_cluster)
+    assert not list((machine.root / "etc/cni/net.d").iterdir())
 
 
 async def test_a_ca_left_by_a_failed_join_does_not_block_joining_another_cluster(

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core import Attachment, EngineError, EngineState, Manifest, Role, SecretStr
+from kairos_core import Attachment, EngineState, Manifest, Role, SecretStr
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -22,6 +22,7 @@ from kairos_testing.machines import (
     check_unknown_flag,
     formed,
     joined,
+    knows,
     reached,
 )
 
@@ -50,12 +51,13 @@ async def test_a_token_of_another_cluster_is_reported_without_showing_the_token(
     assert join.token.get_secret_value()[40:80] not in repr(status)
 
 
-async def test_a_worker_of_one_cluster_refuses_to_join_another(machine: Make) -> None:
+async def test_a_worker_follows_its_masters_into_another_cluster(machine: Make) -> None:
     one, two, worker = machine("one"), machine("two"), machine("worker")
-    (_, ours), (_, foreign) = [await begun(each) for each in (one, two)]
+    (_, ours), (rebuilt, foreign) = [await begun(each) for each in (one, two)]
     engine = await joined(worker, Role.WORKER, ours)
-    with pytest.raises(EngineError, match="another k0s cluster"):
-        await engine.apply(worker.plan(Role.WORKER, foreign))
+    await engine.apply(worker.plan(Role.WORKER, foreign))
+    await reached(engine, EngineState.READY)
+    await knows(rebuilt, "two", "worker")
 
 
 async def test_a_token_from_another_master_does_not_restart_a_joined_worker(machine: Make) -> None:

@@ -25,7 +25,7 @@ def run_worker(options: K0sOptions, stop: threading.Event) -> None:
     """Run the fake k0s worker until `stop` is set. Raises Refused."""
     places = K0sPlaces.of(options)
     kept = places.inside / "joined-token"
-    has_joined = kept.exists()  # a worker that has joined ignores a new token
+    has_joined = kept.exists() and (places.data / "kubelet.conf").exists()  # it then ignores a new token
     text = kept.read_text() if has_joined else token_text(options, places)
     if not text:
         raise Refused("neither regular nor bootstrap kubeconfig files exist and no join token given")

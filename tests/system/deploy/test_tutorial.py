@@ -11,13 +11,14 @@ import shutil
 import sys
 from contextlib import asynccontextmanager
 from functools import partial
+from ipaddress import ip_address, ip_network
 
 import pytest
 import yaml
 
 from kairos_testing.chromium import require_page, trust_certificate
 from kairos_testing.kubernetes.images import busybox_files, image_archive
-from kairos_testing.kubernetes.kubectl import Kubectl, eventually
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually, is_ready
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
 from kairos_testing.ntfy import Ntfy
@@ -170,6 +171,20 @@ async def rebuild(site, server, phrase):
     return (await site.sh(re.search(r"needs a new profile: ([^\r\n]*)", screen)[1])).stdout
 
 
+async def require_working_nodes(site):
+    """The machines have run an empty cluster before, with other keys and other pod subnets."""
+    nodes = json.loads((await site.sh("kubectl get nodes -o json")).stdout)["items"]
+    subnets = {each["metadata"]["name"]: ip_network(each["spec"]["podCIDR"]) for each in nodes if is_ready(each)}
+    if set(subnets) != {each.name for each in site.machines}:
+        raise LabError(f"the ready nodes are {sorted(subnets)}")
+    for pod in json.loads((await site.sh("kubectl get pods -A -o json")).stdout)["items"]:
+        if pod["status"]["phase"] != "Running" or pod["spec"].get("hostNetwork"):
+            continue
+        subnet = subnets.get(pod["spec"]["nodeName"])
+        if not subnet or not is_ready(pod) or ip_address(pod["status"]["podIP"]) not in subnet:
+            raise LabError(f"{pod['metadata']['name']} does not work in the subnet {subnet}: {pod['status']}")
+
+
 @asynccontextmanager
 async def diagnosis_on_failure(site):
     try:
@@ -219,4 +234,5 @@ async def test_the_shop_of_the_tutorial_survives_a_dead_disk_and_then_the_loss_o
         assert await visit_on(await new_phone(site, "phone-again", profile, root)) > after
         assert (await site.sh("kairos https certificate")).stdout == root
         await until_said(site, "kairos status --verbose", "outside copy updated")
+        await eventually(partial(require_working_nodes, site), 300)
         await get_a_message(ntfy, await master_of(site))
