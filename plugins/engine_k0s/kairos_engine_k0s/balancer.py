@@ -17,25 +17,28 @@ from kairos_engine_k0s.launch import Launch, parsed_yaml
 from kairos_engine_k0s.reserve import cached_profile
 from kairos_sdk.engine.health import ask_server
 from kairos_sdk.kubernetes.client import read_kubeconfig
+from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import value_at
 
 
-async def lacks_balancer(disk: Disk, program: str, launch: Launch) -> bool:
-    """Return True if k0s runs without the balancer, and would have it after a restart. Raises EngineError.
+def lacks_balancer(disk: Disk, launch: Launch) -> bool:
+    """Return True if the masters are configured for the balancer, and k0s has started without it. Blocks.
 
-    The API server is asked only while the masters' configuration and this node's profile disagree. Its answer prevents
-    a restart that would change nothing. Of the masters, only the first can be older than the balancer.
+    Of the masters, only the first can be older than the balancer.
     """
     if not (launch.spec.has_balancer and launch.runs_pods) or (launch.is_controller and not launch.is_first):
         return False
-    in_use = await asyncio.to_thread(cached_profile, disk, launch)
-    if not in_use or _has_balancer(profile := parsed_yaml(in_use)):
-        return False
+    in_use = cached_profile(disk, launch)
+    return bool(in_use) and not _has_balancer(parsed_yaml(in_use))
+
+
+async def would_start_balancer(disk: Disk, program: str, launch: Launch) -> bool:
+    """Return True if this node's profile in the cluster has the balancer by now. Raises EngineError."""
     minor = re.search(r"v(\d+\.\d+)", await program_version(program))
     if minor is None:
         return False
-    name = f"worker-config-{value_at(profile, 'name')}-{minor[1]}"
+    name = f"worker-config-{argument_value(launch.arguments, 'profile') or 'default'}-{minor[1]}"
     try:
         credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig_in_use(disk, launch))
         _, text = await ask_server(credentials, f"/api/v1/namespaces/kube-system/configmaps/{name}", "application/json")

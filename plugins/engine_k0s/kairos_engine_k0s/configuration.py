@@ -78,7 +78,7 @@ class Spec:
     `has_etcd` is true for k0s' own etcd only, and `has_sqlite` for a local file. `provider` is "custom" wherever k0s
     deploys no pod network.
     `routed_ranges` are the pod ranges if kube-router routes them without a tunnel, else empty.
-    `has_balancer` is true if the file turns on node-local load balancing, and k0s follows changes of that file.
+    `has_balancer` is true if the file turns on node-local load balancing, and k0s writes that into the profiles.
     `needs_both_families` is true if kube-router needs an IPv4 and an IPv6 address of each node.
     """
 
@@ -113,6 +113,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
     services = parse_ranges((value_at(network, "serviceCIDR") or "10.96.0.0/12", value_at(ipv6, "IPv6serviceCIDR")))
     is_routed = provider == "kuberouter" and value_at(network, "kuberouter", "extraArgs", "overlay-type") != "full"
     is_balanced = value_at(network, "nodeLocalLoadBalancing", "enabled") is True
+    follows_file = not is_on(arguments, "enable-dynamic-config") and "worker-config" not in disabled.split(",")
     is_dual_stack = value_at(network, "dualStack", "enabled") is True
     kind = value_at(storage, "type") or ("kine" if is_on(arguments, "single") else "etcd")
     source = str(value_at(storage, "kine", "dataSource") or "sqlite:")
@@ -129,7 +130,7 @@ def spec_of(config: Any, arguments: Sequence[str]) -> Spec:
         pod_ranges=pods,
         service_ranges=services,
         routed_ranges=pods if is_routed else (),
-        has_balancer=is_balanced and not is_on(arguments, "enable-dynamic-config"),
+        has_balancer=is_balanced and follows_file,
         needs_both_families=is_dual_stack
         and provider == "kuberouter"
         and _routes_both(value_at(network, "kuberouter")),

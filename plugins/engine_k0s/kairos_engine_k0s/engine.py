@@ -25,7 +25,7 @@ from kairos_core import (
     with_server,
 )
 from kairos_core.interfaces.cluster_settings import ClusterSettings
-from kairos_engine_k0s.balancer import lacks_balancer
+from kairos_engine_k0s.balancer import lacks_balancer, would_start_balancer
 from kairos_engine_k0s.binary import (
     MISSING,
     PLACES,
@@ -400,9 +400,16 @@ class K0sEngine(Engine):
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
         if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
             return replace(status, state=EngineState.FAILED, message=advice)
-        if status.state is EngineState.READY and await lacks_balancer(self._disk, self._program, launch):
-            await self._restart_for_balancer(plan, launch)
-            return replace(status, state=EngineState.STARTING, message="k0s restarts for its node-local load balancer")
+        needs_balancer = await asyncio.to_thread(lacks_balancer, self._disk, launch)
+        # No master may join while the only one restarts for its balancer. The new one would lead k0s before it has
+        # written its manifests, and would delete kube-proxy, kube-router and CoreDNS (pkg/applier).
+        is_closed = needs_balancer and launch.is_controller and plan.rejoin is None
+        if needs_balancer and status.state is EngineState.READY:
+            if await would_start_balancer(self._disk, self._program, launch):
+                await self._restart_for_balancer(plan, launch)
+                return replace(status, state=EngineState.STARTING, message="k0s restarts for its load balancer")
+            if is_closed:
+                status = replace(status, state=EngineState.STARTING, message="k0s is turning its load balancer on")
         if status.state is EngineState.READY and not launch.is_controller:
             await self._follow_profile(plan, launch)
         # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
@@ -415,7 +422,7 @@ class K0sEngine(Engine):
         status = replace(status, kubeconfig=SecretStr(with_server(kubeconfig, host) if host else kubeconfig))
         await restart_kube_proxy(self._disk, self._program, launch, plan)
         tokens = await self._issued_tokens(plan, launch)
-        if not tokens:
+        if not tokens or is_closed:
             return status
         for_masters, for_workers = shared_tokens(tokens, launch.spec)
         return replace(status, join_token=for_masters, worker_token=for_workers)

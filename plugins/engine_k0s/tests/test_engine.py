@@ -80,14 +80,27 @@ async def test_the_nodes_restart_once_when_their_cluster_gets_the_load_balancer(
     assert worker.pid("k0sworker") == pid
 
     await engine.apply(first.plan(Role.CLUSTER_INIT))
-    await first.says(engine, "restarts for its node-local load balancer")
+    await first.says(engine, "restarts for its load balancer")
     await working.apply(worker.plan(Role.WORKER, first.join(await reached(engine, EngineState.READY))))
-    await worker.says(working, "restarts for its node-local load balancer")
+    await worker.says(working, "restarts for its load balancer")
     await reached(working, EngineState.READY)
     assert (worker.root / "run/k0s/nllb/kubeconfig.yaml").exists()
     pids = first.pid(), worker.pid("k0sworker")
     assert [(await each.status()).state for each in (engine, working)] == [EngineState.READY] * 2
     assert (first.pid(), worker.pid("k0sworker")) == pids
+
+
+async def test_the_only_master_is_not_ready_for_others_until_it_has_the_load_balancer(machine: Make) -> None:
+    first = machine("first")
+    engine, _ = await begun(first, role=Role.MASTER)
+    program = first.root / "usr/local/bin/k0s"
+    # The engine then asks for the profile of another version, which the cluster never gets.
+    program.write_text(program.read_text().replace("\nexec ", '\n[ "$1" = version ] && exec echo v9.9.0\nexec '))
+    await engine.apply(first.plan(Role.CLUSTER_INIT))
+    status = await first.says(engine, "is turning its load balancer on")
+    assert (status.state, status.join_token) == (EngineState.STARTING, None)
+    await engine.apply(replace(first.plan(Role.CLUSTER_INIT), rejoin="https://127.0.0.2:6443"))
+    await reached(engine, EngineState.READY)  # another master may lead, with other settings
 
 
 async def test_a_worker_that_has_the_load_balancer_does_not_restart_when_a_master_announces_it(machine: Make) -> None:
