@@ -93,6 +93,10 @@ class K0sRelease:
         await asyncio.to_thread(shutil.copyfile, self.program, program)
         program.chmod(0o755)
         _link(machine.path("/usr/local/bin/ctr"), Path("k0s"))
+        await self.install_images(machine)
+
+    async def install_images(self, machine: Machine) -> None:
+        """Give a machine the air-gap bundle and the test kit's images. A running k0s imports them too."""
         _link(machine.path(f"{_IMAGES}/bundle.tar"), self.bundle)
         await self.add_images(machine, "kairos-testing", self.images)
 

@@ -44,7 +44,7 @@ async def join_after_a_foreign_k0s(cluster):
     await agent.stop(signal.SIGTERM)
     await foreign.kill(signal.SIGTERM)
     await machine.run("/usr/local/bin/k0s", "reset", timeout=TIMEOUT)
-    await cluster.distribution.install(machine)  # the reset has deleted the images
+    await cluster.distribution.install_images(machine)  # the reset has deleted the images
     await agent.start()
     await until([agent], are_ready, TIMEOUT, "the new worker")
     return agent

@@ -61,6 +61,9 @@ async def test_no_command_takes_a_second_master_until_the_lost_one_is_removed(fo
         await kairos(laptop, "node", "remove", lost.name, "--yes")
         await kairos(laptop, "role", "set", needed.name, "worker")
         await until([needed], lambda seen: seen[0]["me"]["role"] == "worker", TIMEOUT, "a worker")
+        if cluster.distribution.engine == "k0s":  # its worker needs the image of Envoy, which `k0s reset` has deleted
+            await eventually(lambda: needed.machine.run("test", "-e", "/var/log/k0sworker.log"), TIMEOUT)
+            await cluster.distribution.install_images(needed.machine)
         await until([first, needed], are_ready, TIMEOUT, "ready nodes")  # no pod check: the lab's images were erased
         labels = (await cluster.kubectl.get("node", needed.name))["metadata"]["labels"]
         assert "node-role.kubernetes.io/control-plane" not in labels
