@@ -169,6 +169,7 @@ class NodeSync:
         for name, record in records.items():
             try:
                 if node := await api.node(name):
+                    self._require_same_masters(it)
                     verdict = node_sync.decide(it, node, record, is_settled=self._is_settled(it, node, record))
                     if node_sync.has_stale_cordon(it, node, record):
                         cordoned.add(name)
@@ -180,6 +181,11 @@ class NodeSync:
                 errors.append(error)
         self.stale_cordons = frozenset(cordoned)
         return verdicts, errors
+
+    def _require_same_masters(self, it: Machines) -> None:
+        """Raise EngineError if `it` is outdated. The Node of a new master would look like that of a former one."""
+        if Machines(view=self._reconciler.look(), decision=self._reconciler.actions.decision).masters != it.masters:
+            raise EngineError("the masters have just changed")
 
     def _is_settled(self, it: Machines, node: Node, record: Record | None) -> bool:
         """The time starts again for each member, since a Node stays Ready for a while after its machine has died."""

@@ -54,7 +54,7 @@ class Cluster:
         self.kubeconfig, self.store, self.silent, self.api = kubeconfig, store, silent, NodeRecords(kubeconfig)
         self.view, self.decision = View(me=MASTER), Decision("c", MASTER, "", (), None, 1)
         engine = SimpleNamespace(status=EngineStatus(EngineState.READY, kubeconfig=SecretStr(kubeconfig)))
-        self.sync = NodeSync(SimpleNamespace(engine=engine, look=lambda: self.view))
+        self.sync = NodeSync(SimpleNamespace(engine=engine, look=lambda: self.view, actions=self))
         self.join(MASTER, "one", "control-plane")
 
     def register(self, name: str, address: str, *roles: str) -> None:
@@ -153,6 +153,16 @@ async def test_a_restore_deletes_former_masters_but_not_a_master_with_an_overrid
     assert await cluster.check() == ["one", "two"]
     cluster.restore()
     assert await cluster.check() == ["one"]
+
+
+async def test_a_worker_that_becomes_a_master_during_a_check_keeps_its_node(cluster):
+    cluster.join(OLD, "two", "control-plane")
+    cluster.restore()
+    before = Machines(view=cluster.view, decision=cluster.decision)
+    cluster.decision = replace(cluster.decision, ha=(OLD,))
+    with pytest.raises(EngineError, match="the masters have just changed"):
+        await cluster.sync.check(cluster.api, before)
+    assert await cluster.check() == ["one", "two"]
 
 
 @pytest.mark.parametrize("labels", [{}, {"kairos.io/cordoned-by-rollout": "1"}])
