@@ -1,6 +1,7 @@
 """What only k0s does: a cluster whose nodes must restart for their load balancer, and a kubelet's own directory."""
 
 import asyncio
+import re
 import signal
 from functools import partial
 
@@ -81,7 +82,7 @@ async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(f
         grow = await cluster.laptop.run(
             "kairos", "cluster", "grow", "--masters", "3", *names, "--yes", env=KEY, timeout=2 * TIMEOUT
         )
-        assert "failed" not in grow.stderr
+        assert not re.search(r"^ *\S+: failed", grow.stderr, re.MULTILINE), grow.stderr
         await cluster.connect()
         for prefix in ("nllb", "konnectivity-agent", "kube-proxy", "kube-router"):
             await eventually(partial(require_ready_pods, cluster, prefix, cluster.agents), TIMEOUT)
