@@ -59,6 +59,12 @@ async def test_no_command_takes_a_second_master_until_the_lost_one_is_removed(fo
         await cluster.workload.add_service("after-the-refusals")
 
         await kairos(laptop, "node", "remove", lost.name, "--yes")
+        await until(
+            [Agent(laptop)],
+            lambda seen: sum(each["alive"] and each["engine"] == "ready" for each in seen[0]["machines"]) == 2,
+            TIMEOUT,
+            "the two remaining masters are ready",
+        )
         await kairos(laptop, "role", "set", needed.name, "worker")
         await until([needed], lambda seen: seen[0]["me"]["role"] == "worker", TIMEOUT, "a worker")
         if cluster.distribution.engine == "k0s":  # its worker needs the image of Envoy, which `k0s reset` has deleted
