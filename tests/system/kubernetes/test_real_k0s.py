@@ -63,6 +63,11 @@ async def require_ready_pods(cluster, prefix, agents):
         raise LabError(f"{prefix} is not ready on {sorted(missing)}")
 
 
+async def require_answer(cluster, agent, address):
+    if await cluster.workload.fetch(agent.name, address) is None:
+        raise LabError(f"the pod on {agent.name} gets no answer from {address}")
+
+
 async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(forks):
     distribution = await asyncio.to_thread(selected_distribution)
     if distribution.engine != "k0s":
@@ -94,8 +99,8 @@ async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(f
         selector = ("--selector=k8s-app=kube-proxy", f"--field-selector=spec.nodeName={worker.name}")
         await eventually(partial(cluster.kubectl.run, "--namespace=kube-system", "delete", "pods", *selector), TIMEOUT)
         await eventually(partial(require_ready_pods, cluster, "kube-proxy", [worker]), TIMEOUT)
-        await eventually(partial(cluster.workload.add_service, "new"), TIMEOUT)
-        await eventually(partial(cluster.in_pod, worker, "wget -q -T 3 -O - http://new"), TIMEOUT)
+        service = await eventually(partial(cluster.workload.add_service, "new"), TIMEOUT)
+        await eventually(partial(require_answer, cluster, worker, service), TIMEOUT)
         assert await cluster.uid() == uid
 
         machine = worker.machine
