@@ -59,6 +59,7 @@ from kairos_engine_k0s.pods import pod_networks
 from kairos_engine_k0s.ports import examine_launches
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options
+from kairos_engine_k0s.role_labels import label_controller
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.teardown import kubelet_directories, record_kubelet, tear_down
 from kairos_engine_k0s.tokens import shared_tokens
@@ -117,6 +118,7 @@ class K0sEngine(Engine):
         self._issuer = Issuer(self._disk)
         self._applied: tuple[NodePlan, Launch] | None = None
         self._program = ""
+        self._is_labeled = False  # this controller's Node, since the last `apply`
         self._profile = ""  # the worker profile from which the service was written
         self._tokens: dict[str, str] = {}  # those that this master had issued when the service was written
         self._kubeconfig: tuple[int, str] = (0, "")  # mtime of k0s' file, and the kubeconfig
@@ -173,6 +175,7 @@ class K0sEngine(Engine):
         )
         self._tokens = await asyncio.to_thread(saved_tokens, self._disk, launch)
         self._applied = (plan, launch)
+        self._is_labeled = False
         await finish_in_thread(record_kubelet, self._disk, launch)
         await converge_service(self._supervisor, self._disk, wanted)
         await finish_in_thread(self._builder.note_hardware_flags, plan)
@@ -415,6 +418,7 @@ class K0sEngine(Engine):
         # Do not wait for the node to be ready: its pod network may need other nodes, or a manifest from the user.
         if not health.is_serving or not (kubeconfig := await self._admin_kubeconfig(launch)):
             return status
+        self._is_labeled = self._is_labeled or await label_controller(self._disk, launch)
         lacks_reserve = await asyncio.to_thread(self._reserve.is_lacking, kubelet_kubeconfig(launch))
         pod_ranges = launch.spec.pod_ranges if launch.spec.needs_both_families else ()
         status = replace(status, lacks_reserve=lacks_reserve, pod_ranges=pod_ranges)

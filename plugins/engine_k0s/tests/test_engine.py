@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from kairos_core import Attachment, EngineState, Manifest, Role, SecretStr
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.machines import (
     begun,
     check_adoption,
@@ -38,6 +39,18 @@ async def test_a_second_master_can_join_a_single_master(machine: Make) -> None:
     alone, second = machine("alone"), machine("second")
     _, join = await begun(alone, role=Role.MASTER)
     await joined(second, Role.HA, join)
+
+
+async def test_a_promoted_worker_gets_the_label_of_the_control_plane(machine: Make) -> None:
+    worker = machine("worker")
+    _, join = await begun(machine("first"))
+    engine = await joined(worker, Role.WORKER, join)
+    await engine.apply(worker.plan(Role.HA, join))
+    await reached(engine, EngineState.READY)
+    client = KubernetesClient((worker.root / "var/lib/k0s/pki/admin.conf").read_text(), "test")
+    labels = (await client.get("Node", "", "worker"))["metadata"]["labels"]
+    assert labels["node.k0sproject.io/role"] == "control-plane"
+    assert labels["node-role.kubernetes.io/control-plane"] == "true"
 
 
 async def test_a_token_of_another_cluster_is_reported_without_showing_the_token(machine: Make) -> None:

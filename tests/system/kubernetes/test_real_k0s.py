@@ -89,6 +89,8 @@ async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(f
         )
         assert not re.search(r"^ *\S+: failed", grow.stderr, re.MULTILINE), grow.stderr
         await cluster.connect()
+        masters = await cluster.kubectl.get("nodes", "--selector=node-role.kubernetes.io/control-plane")
+        assert {each["metadata"]["name"] for each in masters["items"]} == {first.name, *names}
         for prefix in ("nllb", "konnectivity-agent", "kube-proxy", "kube-router"):
             await eventually(partial(require_ready_pods, cluster, prefix, cluster.agents), TIMEOUT)
         await cluster.until_working()
