@@ -40,8 +40,9 @@ _NO_REPAIRS = (
     "image",
     "notify",
     "admit",
+    "backup download",
 )
-"""Commands that only show something, need a fixed cause, give up a machine that is only off, or need further input."""
+"""Commands that only show or save something, need a fixed cause or more input, or give up a machine that is off."""
 
 
 async def check(world: World) -> None:

@@ -127,6 +127,7 @@ def test_only_advice_that_can_repair_something_is_followed():
         "halted -> fix the cause, then run: kairos rollout resume settings. To undo it: kairos rollout undo settings",
         "one is not ready yet -> kairos status --watch",
         "machines pending approval: three -> kairos admit NODE, if the machine is yours",
+        "no copy -> start one of them. Until then, save a copy with: kairos backup download",
         "two lacks what kairos apply has set. To fix it: kairos upgrade kubernetes v1.34.1+k3s1, and wait",
     ]
     expected = [["rollout", "undo", "settings"], ["upgrade", "kubernetes", "v1.34.1+k3s1"]]
