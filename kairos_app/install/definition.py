@@ -120,7 +120,7 @@ ExecStart={command}
 Restart=always
 RestartSec=2s
 LimitNOFILE=65536
-# It begins as root, to listen on port 443 and read its certificate, and then permanently becomes the user nobody.
+# It begins as root, to listen on port 443 and read its certificate, and then becomes the user nobody for good.
 CapabilityBoundingSet=CAP_NET_BIND_SERVICE CAP_DAC_READ_SEARCH CAP_SETUID CAP_SETGID
 NoNewPrivileges=yes
 ProtectSystem=strict

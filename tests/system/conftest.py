@@ -18,7 +18,6 @@ from release.tools import native_architecture
 from kairos_testing.agents import fork_server, install_engine
 from kairos_testing.lab import ForkServer, Lab
 from kairos_testing.lab.internet import Internet
-from tests.released.sources import COMMITS
 
 ROOT = Path(__file__).parents[2]
 OUTSIDE_PLUGIN = Path(__file__).parent / "outside_plugin"
@@ -109,7 +108,7 @@ def build_released_archive(commit: str, directory: Path, libraries: Path) -> Pat
 
 @pytest.fixture(scope="session")
 def archive_of_0_7_0(tmp_path_factory: pytest.TempPathFactory, libraries: Path) -> Path:
-    return build_released_archive(COMMITS["0.7.0"], tmp_path_factory.mktemp("release"), libraries)
+    return build_released_archive("0fc96afe", tmp_path_factory.mktemp("release"), libraries)
 
 
 @pytest.fixture
