@@ -86,7 +86,7 @@ def known_authority(disk: Disk, launch: Launch) -> str:
     return (disk.read(f"{data}/pki/ca.crt") or authority_in(disk.read(f"{data}/{KUBELET_CONFIG}") or "")).strip()
 
 
-def check_cluster(disk: Disk, launch: Launch, plan: NodePlan) -> None:
+def check_cluster(disk: Disk, launch: Launch, plan: NodePlan | None = None) -> None:
     """Reject a join token for a different cluster, unless this node can follow its masters there. Raises EngineError.
 
     It cannot if the token is the user's, or if it would serve the data of the old cluster.
@@ -99,7 +99,7 @@ def check_cluster(disk: Disk, launch: Launch, plan: NodePlan) -> None:
     has_key = _exists(disk, launch, _CA_KEY)
     if not has_key and not _exists(disk, launch, KUBELET_CONFIG):
         disk.remove(f"{launch.data_directory}/pki/ca.crt")
-    elif plan.join is None or (launch.is_controller and has_key):
+    elif plan is None or plan.join is None or (launch.is_controller and has_key):
         raise EngineError(
             "this machine is already in another k0s cluster, and k0s would stay in it. "
             "If that cluster's data is no longer needed, run: kairos engine stop; k0s reset"
