@@ -14,6 +14,7 @@ from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.notifications import add_destination, asks_for_senders
 from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.stateless_pods import create_pods
+from kairos_testing.lifecycle.time_faults import DAY
 from kairos_testing.lifecycle.volume_recovery import confirm_volumes, repair_volumes
 from kairos_testing.lifecycle.world import POLL, World
 
@@ -78,6 +79,10 @@ async def check(world: World) -> None:
             await add_destination(world)
             has_chosen_senders = True
             history = []
+        elif is_steady and (name := _forgotten_departure(world, seen)):
+            del model.departures[name]
+            await _follow(world, ["node", "remove", name])
+            history = []
         elif repairs and is_steady and is_idle and (advice := next(advised_commands(seen.complaints), None)):
             await _follow(world, advice)
             repairs = repairs - 1
@@ -91,11 +96,24 @@ async def check(world: World) -> None:
     await create_pods(world)
     require_no_crash(world)
     model.may_need_repair = False
+    model.is_just_restored = False
     model.recent.clear()
     if not model.tolerates_halt:
         model.left_with = {name: each for name, each in model.left_with.items() if name in world.absent}
     for host in world.live:
         host.checked_starts = len(world.engine.starts(host.machine))
+
+
+def _forgotten_departure(world: World, seen: Observation) -> str:
+    """Return a machine whose Node a restore has brought back after the ledger forgot its `kairos leave`, or "".
+
+    It looks like one that has been offline for a day, so the status must advise its removal: see lost-master.md.
+    """
+    for name, left_at in world.model.departures.items() if world.model.is_just_restored else ():
+        is_forgotten = name not in world.hosts and time.monotonic() - left_at > DAY
+        if is_forgotten and any(f"kairos node remove {name}" in each for each in seen.complaints):
+            return name
+    return ""
 
 
 def _patience(world: World, seen: Observation) -> float:

@@ -139,6 +139,8 @@ class Model:
     kept_nodes: dict[str, str] = field(default_factory=dict)  # machines by Node, where `node replace` kept a suffix
     has_rival_copy: bool = False  # an old cluster has written after its rebuild, so a restore must name its backup
     left_with: dict[str, Definition] = field(default_factory=dict)  # by machine: the one when its absence began
+    departures: dict[str, float] = field(default_factory=dict)  # by machine: the monotonic time of its `kairos leave`
+    is_just_restored: bool = False  # since the last check
     halt: Halt | None = None
     tolerates_halt: bool = False  # the operator knows of it, and does something else first
     may_need_repair: bool = False  # the operator has left machines different, so the status may ask for a command
@@ -169,3 +171,4 @@ class Model:
         self.recent.add(self.definition)
         self.contents = replace(contents, colleagues=contents.colleagues - self.revoked_colleagues)
         self.undoable.clear()
+        self.is_just_restored = True
