@@ -229,7 +229,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         with text_beside_json(as_json):
             lines = _replacement_plan(client, plan, will_restore=yes and not no_wait)
             click.echo("\n".join(map(printable, (*lines, *drain.plan()))))
-            plan_loss(Loss(api=api, peer=plan["peer"], successor=plan["successor"]))
+            plan_loss(Loss(api=api, peer=plan["peer"], successor=plan["successor"], is_in_place=plan["is_in_place"]))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)

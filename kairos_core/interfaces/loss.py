@@ -24,6 +24,8 @@ class Loss:
     """In `kairos node replace`, the peer ID of the machine that gets its name, its settings and its VPN address."""
     name: str = ""
     """The word by which the operator has named the machine, if any."""
+    is_in_place: bool = False
+    """True if the successor is the only master. Its Kubernetes keeps running, so it gets no address and no settings."""
 
     @property
     def forced_removal(self) -> str:

@@ -148,3 +148,22 @@ async def replace_the_only_machine_twice(lab):
 
 def test_a_removal_right_after_a_move_of_the_master_waits_until_the_new_one_has_the_earlier_backups():
     run(replace_the_only_machine_twice)
+
+
+async def replace_the_only_master_after_a_restore(lab):
+    cluster = await Cluster.form(lab, has_key=True)
+    new = await cluster.add("new")
+    cluster.laptop.path("/run/change.yaml").write_text("p2p: {images: {quota_mb: 4321}}")
+    await cluster.kairos("apply /run/change.yaml --node old --yes")
+    await cluster.kairos("backup create")
+    await asyncio.sleep(NOTICED)
+    await cluster.first.power_off()
+    await asyncio.sleep(NOTICED)
+    await cluster.kairos("restore --to new --yes")
+    assert "then run: kairos apply" in await cluster.kairos("node replace old --with new --yes")
+    await cluster.kairos("apply --yes")
+    assert "4321" in new.machine.path("/var/lib/kairos/kairos-apply.yaml").read_text()
+
+
+def test_the_plan_says_how_a_successor_that_is_the_only_master_gets_the_settings():
+    run(replace_the_only_master_after_a_restore)

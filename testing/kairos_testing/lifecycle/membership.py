@@ -201,6 +201,8 @@ async def take_over(world: World, host: Host) -> None:
     world.model.replaced.add(host.name)
     if kept := re.search(r"keep its own Node (\S+)", output):  # the only master cannot join again under another name
         world.model.kept_nodes[kept[1]] = host.name
+    if "then run: kairos apply" in output:
+        world.model.may_need_repair = True
     if is_undisturbed:
         await require_recovered(world)
 

@@ -76,7 +76,7 @@ def _parse(texts: Sequence[str]) -> Iterator[Address]:
 
 def describe_applied_settings(client: ApiClient, loss: Loss) -> Iterator[str]:
     """Yield the plan's line about the settings of `kairos apply --node`. Raises KairosError."""
-    if loss.successor:  # it gets them
+    if loss.successor and not loss.is_in_place:  # it gets them when it joins again
         return
     try:
         signer = Signer.find(client, "read the applied settings")
@@ -84,7 +84,12 @@ def describe_applied_settings(client: ApiClient, loss: Loss) -> Iterator[str]:
         return
     if signer is None or not (rollouts := RolloutClient(client)).current_target(KIND):
         return
-    values = merge(each for each in applied_layers(rollouts, signer) if each.selector.peers == (loss.peer,))
+    layers = applied_layers(rollouts, signer)
+    if loss.successor:
+        if any(loss.peer in each.selector.peers for each in layers):
+            yield "Some settings were applied to it by name. To install them on the new machine, then run: kairos apply"
+        return
+    values = merge(each for each in layers if each.selector.peers == (loss.peer,))
     names = sorted(".".join(key) for key in values)
     if names := [each for each in names if not each.startswith(f"{SECTION}.")]:  # the outside copy has its own line
         yield f"These settings were applied only to it: {_some(names)}."

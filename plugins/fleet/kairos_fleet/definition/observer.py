@@ -130,7 +130,7 @@ class Observer:
 
     def _settings_key(self) -> object:
         cluster = self._host.cluster
-        return cluster and cluster.masters, self._definition().settings
+        return cluster and cluster.masters, self._host.me.predecessors, self._definition().settings
 
 
 async def served_uid(host: JobHost) -> str:
