@@ -144,15 +144,18 @@ class Terminal:
         return outcome
 
     async def _follow(self, line: str, process: Process) -> Outcome:
-        began = spoke = time.monotonic()
+        began = spoke = now = time.monotonic()
+        gap = _LOOK  # the longest between two looks. A jump of virtual time can come on top of a slow request
         size = 0
         while process.is_running:
+            gap = max(gap, time.monotonic() - now)
             now = time.monotonic()
             new_size = process.log.stat().st_size
             if new_size != size or self._is_unattended:
                 spoke = now
                 size = new_size
-            if now - spoke > LONGEST_SILENCE + _LOOK or now - began > self.timeout:
+                gap = _LOOK
+            if now - spoke > LONGEST_SILENCE + gap or now - began > self.timeout:
                 await process.kill()
                 what = "has not ended" if now - began > self.timeout else f"was silent for {now - spoke:.0f} s"
                 raise Violation(f"`{line}` {what}, after: {last_line(process.last_lines())}")
