@@ -39,7 +39,7 @@ from kairos_engine_k0s.configuration import spec_of
 from kairos_engine_k0s.continuity import controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.dual_stack import check_node_addresses
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
-from kairos_engine_k0s.former_cluster import leave_former_cluster
+from kairos_engine_k0s.former_cluster import former_subnet_advice, leave_former_cluster
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
 from kairos_engine_k0s.launch import (
@@ -403,6 +403,11 @@ class K0sEngine(Engine):
         status = replace(health.status, pods=pods, port=launch.spec.api_port)
         if status.state is EngineState.STARTING and (advice := rejoin_advice(self._disk, launch, plan)):
             return replace(status, state=EngineState.FAILED, message=advice)
+        if status.state is EngineState.READY and launch.spec.provider == "kuberouter":
+            has_vpn = bool(plan.attachment.interface)
+            advice = await asyncio.to_thread(former_subnet_advice, self._disk, health.pod_networks, has_vpn=has_vpn)
+            if advice:
+                status = replace(status, state=EngineState.FAILED, message=advice)
         needs_balancer = await asyncio.to_thread(lacks_balancer, self._disk, launch)
         # No master may join while the only one restarts for its balancer. The new one would lead k0s before it has
         # written its manifests, and would delete kube-proxy, kube-router and CoreDNS (pkg/applier).

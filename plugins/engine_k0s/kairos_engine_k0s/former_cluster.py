@@ -7,9 +7,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
+from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_engine_k0s.configuration import parse_ranges
 from kairos_engine_k0s.launch import KUBELET_CONFIG, Launch
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
@@ -36,6 +39,23 @@ async def leave_former_cluster(disk: Disk, launch: Launch) -> None:
     for name in (f"{launch.kubelet_directory}/pki", f"{data}/pki", f"{data}/{KUBELET_CONFIG}"):
         if kept := await finish_in_thread(disk.retire, name):
             _log.warning("%s is from the former cluster, and is kept in %s", name, kept)
+
+
+def former_subnet_advice(disk: Disk, assigned: Sequence[str], *, has_vpn: bool) -> str:
+    """Return the problem and its fix if pods get addresses of an earlier Node of this machine, otherwise "".
+
+    `assigned` are the subnets of the present Node. Raises EngineError.
+    """
+    own = set(parse_ranges(assigned))
+    used = set(parse_ranges(re.findall(r'"subnet": *"([^"]*)"', disk.read(CNI_CONFIG) or "")))
+    if not own or used <= own:
+        return ""
+    if used.isdisjoint(own) and not has_vpn:  # the annotation kube-router.io/pod-cidrs may override the Node's
+        return ""
+    return (
+        f"pods get addresses in {', '.join(sorted(used - own))}, but this Node now has {', '.join(sorted(own))}. "
+        f"On this machine, run: sudo rm {CNI_CONFIG} && sudo reboot"
+    )
 
 
 async def _remove_pod_network(disk: Disk, launch: Launch) -> None:

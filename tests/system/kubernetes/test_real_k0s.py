@@ -4,8 +4,10 @@ import asyncio
 import re
 import signal
 from functools import partial
+from ipaddress import ip_address, ip_network
 
 import pytest
+from kairos_engine_k0s.former_cluster import CNI_CONFIG
 
 from kairos_testing.agents import CONFIG, Agent, until
 from kairos_testing.kubernetes import selected_distribution
@@ -68,6 +70,23 @@ async def require_answer(cluster, agent, address):
         raise LabError(f"the pod on {agent.name} gets no answer from {address}")
 
 
+async def register_again(cluster, agent):
+    """The new Node gets another pod subnet, and kube-router keeps the old one until the advice is followed."""
+    await cluster.kubectl.run("delete", "node", agent.name)
+    await kairos(agent.machine, "engine", "restart")
+    [seen] = await until([agent], lambda seen: "this Node now has" in seen[0]["me"]["message"], TIMEOUT, "the advice")
+    assert seen["me"]["engine"] == "failed"
+    assert seen["me"]["message"].endswith(f"sudo rm {CNI_CONFIG} && sudo reboot")
+    await agent.machine.run("sh", "-c", f"rm {CNI_CONFIG}")
+    await agent.machine.power_off()
+    await agent.machine.power_on()
+    await agent.start()
+    await until([agent], are_ready, TIMEOUT, "the repaired worker")
+    await cluster.until_working()
+    subnet = (await cluster.kubectl.get("node", agent.name))["spec"]["podCIDR"]
+    assert ip_address((await cluster.workload.pods())[agent.name].address) in ip_network(subnet)
+
+
 async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(forks):
     distribution = await asyncio.to_thread(selected_distribution)
     if distribution.engine != "k0s":
@@ -80,6 +99,7 @@ async def test_a_cluster_of_k0s_takes_a_used_machine_grows_and_purges_a_worker(f
         worker = await join_after_a_foreign_k0s(cluster)
         cluster.workers = [*promoted, worker]
         await cluster.until_working()
+        await register_again(cluster, worker)
         uid = await cluster.uid()
         pod = (await cluster.workload.pods())[worker.name]
 
