@@ -95,6 +95,12 @@ async def check(world: World) -> None:
     await confirm_images(world, seen)
     await create_pods(world)
     require_no_crash(world)
+    _end_allowances(world)
+
+
+def _end_allowances(world: World) -> None:
+    """Forget what the last step has excused, so that the next check is strict again."""
+    model = world.model
     model.may_need_repair = False
     model.is_just_restored = False
     model.recent.clear()
