@@ -218,11 +218,12 @@ async def test_a_fresh_answer_describes_the_group_and_only_real_nodes(world):
     assert [each["node"] for each in (await world.ask(claim="default/data", is_fresh=True))["nodes"]] == ["node-1"]
 
 
-async def test_a_machine_is_joining_until_its_node_is_recorded_and_ready(world):
+@pytest.mark.parametrize("role", [Role.WORKER, Role.CLUSTER_INIT, Role.HA])
+async def test_a_machine_is_joining_until_its_node_is_recorded_and_ready(world, role):
     async def joining():
         return (await world.ask(claim="default/db", is_fresh=True))["joining"]
 
-    new = Member(PeerId(b"\4" * 32), "node-3", "kairos", role=Role.WORKER, node="node-3")
+    new = Member(PeerId(b"\4" * 32), "node-3", "kairos", role=role, node="node-3")
     world.host.others = [replace(each, role=Role.WORKER) for each in (TWO, PRETENDER)] + [new]
     world.add_volumes("db")
     assert await joining() == ["node-3"]

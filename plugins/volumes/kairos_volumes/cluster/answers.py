@@ -179,7 +179,7 @@ class Answers:
         masters = self._host.cluster.masters if self._host.cluster else ()
         found = set()
         for member in machines.members.values():
-            if member.role in (Role.MASTER, Role.WORKER) and member.node and self._host.is_online(member.peer):
+            if member.role not in (None, Role.NONE) and member.node and self._host.is_online(member.peer):
                 name = clean(member.node.lower(), 253)
                 own = [placements[each] for each in machines.nodes_of(member.peer) if each in placements]
                 # A restored Node may still be recorded as that of the lost master whose name the new one has.
