@@ -148,12 +148,9 @@ class Lab:
         """Return all environment variables for a machine. Only PATH is based on the calling process's environment."""
         own = f"{self.programs}:{sysconfig.get_path('scripts')}"
         inherited = os.environ.get("PATH", os.defpath)
-        path = f"{own}:{inherited}"
-        # /tmp is shared with the host, so a killed process's files there would outlive the lab.
-        environment = {"PATH": path, "HOME": "/root", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
-        if self._kind is not Kind.PLAIN:
-            # /root is the host's too, and kubectl would keep its cache there.
-            environment |= {"PATH": f"{own}:/usr/local/bin:{inherited}", "HOME": "/var/lib/home"}
+        path = f"{own}:{inherited}" if self._kind is Kind.PLAIN else f"{own}:/usr/local/bin:{inherited}"
+        # /root and /tmp are the host's, so a machine would see the developer's clusters, and leave its files there.
+        environment = {"PATH": path, "HOME": "/var/lib/home", "LANG": "C.UTF-8", "TMPDIR": "/run/tmp", **ISOLATED}
         return environment | self.environment
 
 

@@ -43,8 +43,8 @@ class Kind(StrEnum):
 class Machine:
     """A machine that runs commands and can be switched on and off. Created by `Lab.add`.
 
-    Its disk, which survives a power cut, holds /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher and
-    /var/log. The rest of /etc and /var/lib, and /run, /proc and /sys, are private but lost at a power cut. Everything
+    Its disk, which survives a power cut, holds /etc/kairos, /etc/rancher, /var/lib/kairos, /var/lib/rancher, /var/log
+    and $HOME. The rest of /etc and /var/lib, and /run, /proc and /sys, are private but lost at a power cut. Everything
     else, including /tmp, is the host's. A machine for containers also has its own cgroups, /opt, /usr/libexec,
     /usr/local/bin and /usr/local/share, and keeps these directories and all of /etc and /var/lib over a power cut.
 

@@ -67,11 +67,11 @@ fi
 mount -t tmpfs -o mode=0755 tmpfs "$scratch"
 changes=$scratch trees="/etc /var/lib"
 disk="/etc/kairos /etc/rancher /var/lib/kairos /var/lib/rancher /var/lib/kubelet /var/lib/cni /var/log"
+disk="$disk /var/lib/home" # $HOME
 if [ "$kind" != plain ]; then
     changes=$directory/overlays trees="$trees /opt /usr/libexec /usr/local/bin /usr/local/share"
     disk="$disk /var/lib/containerd" # containerd's overlays cannot be stored on an overlay
     disk="$disk /var/lib/k0s"        # has the directory of its own containerd
-    disk="$disk /var/lib/home"       # $HOME
     # kube-proxy's pod creates /lib/modules if it is missing.
     if [ ! -e /lib/modules ]; then trees="$trees $(readlink -f /lib)"; fi
 fi

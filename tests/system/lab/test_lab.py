@@ -76,6 +76,8 @@ async def test_lab_machines_share_the_program_code_but_no_other_files(lab: Lab) 
         await one.run("touch", f"{inside}/kairos-lab-test")
         assert (await two_.run("test", "-e", f"{inside}/kairos-lab-test", check=False)).code == 1
         assert not Path(inside, "kairos-lab-test").exists()
+    await one.run("sh", "-c", "touch ~/kairos-lab-test")
+    assert (await two_.run("sh", "-c", "test -e ~/kairos-lab-test", check=False)).code == 1
     identities = [(await machine.run("cat", "/etc/machine-id")).stdout for machine in (one, two_)]
     assert len(set(identities)) == 2
     assert (await one.run("hostname")).stdout == "one\n"

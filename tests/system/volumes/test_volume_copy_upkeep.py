@@ -19,7 +19,6 @@ from tests.system.volumes.test_volumes import SECRET, TIMEOUT, Cluster, director
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
 ACCESS = dict(zip(("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"), credentials(), strict=True))
-NEW_USER = {**ACCESS, "HOME": "/var/lib/home"}  # /root is the host's
 MANUAL = Path(__file__).parents[3] / "docs/how-to/back-up-volumes.md"
 LARGE = 10_000_000
 
@@ -61,13 +60,13 @@ def large_packs(files):
 async def restore_with_restic(cluster, provider, machine):
     """Return the restored directory. The machine has only the recovery phrase and the access key."""
     top = f"s3:{provider.endpoint}/{BUCKET}/home"
-    refusal = await machine.run("kairos", "volume", "password", top, env=NEW_USER, check=False, timeout=TIMEOUT)
+    refusal = await machine.run("kairos", "volume", "password", top, env=ACCESS, check=False, timeout=TIMEOUT)
     [repository] = re.findall(r"s3:\S+/volumes/default/db/\S+", refusal.stderr)
     command = re.search(r"^restic -r REPOSITORY .*", MANUAL.read_text(), re.MULTILINE)[0]
     command = command.replace("restic", cluster.settings["restic"], 1).replace("REPOSITORY", repository)
     check = command.partition(" restore ")[0] + " check --read-data"
     script = f"{check} && {command.replace('DIRECTORY', '/var/lib/restored')}"
-    done = await machine.run("sh", "-c", script, env=NEW_USER, timeout=TIMEOUT)
+    done = await machine.run("sh", "-c", script, env=ACCESS, timeout=TIMEOUT)
     assert "no errors were found" in done.stdout
     return machine.path("/var/lib/restored")
 
@@ -87,7 +86,7 @@ async def test_the_copy_survives_a_power_cut_opens_with_restic_and_is_forgotten(
     machine = await lab.add("provider")
     provider = Provider(machine, await SeaweedFS.start(machine))
     stranger = await lab.add("stranger")
-    await stranger.run("sh", "-c", 'echo "$0" | kairos operator recover', cluster.network.operator_key, env=NEW_USER)
+    await stranger.run("sh", "-c", 'echo "$0" | kairos operator recover', cluster.network.operator_key, env=ACCESS)
     volume = await cluster.add_volume("db", node)
     await cluster.back_up("db")
     await cluster.until_problem("db", "only on its own machine")
