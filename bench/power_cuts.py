@@ -86,6 +86,7 @@ async def cut_and_restore(cluster: Cluster, machine: Machine, phone: Phone | Non
     await cluster.until_well()
     if phone:
         await phone.until_told(f"{machine.name} answers again", returned)
+        await asyncio.sleep(1)  # ntfy has whole seconds, so this message could count for the next cut
     longest = max(longest, report(cluster, f"{machine.name} is on again", returned))
     return Cut(machine=machine.name, start=start, longest=longest)
 
