@@ -12,7 +12,8 @@ from kairos_testing.k3s import GO_VERSION, running_version, version_with_commit
 from kairos_testing.k3s.configuration import configured_arguments
 from kairos_testing.k3s.flags import Options, UsageError
 from kairos_testing.k3s.guest import end_with_owner
-from kairos_testing.k3s.log import Fatal, Shutdown, log
+from kairos_testing.k3s.log import Fatal, Shutdown, log, log_to_file
+from kairos_testing.k3s.programs import unpack_programs
 
 _USAGE = """NAME:
    k3s - a fake Kubernetes, small and simple; it runs no containers
@@ -33,7 +34,6 @@ VERSION:
 def main() -> int:
     command = (sys.argv[1:2] or ["help"])[0]
     argv = sys.argv[2:]
-    usage = _USAGE.format(version=version_with_commit())
     if command in ("server", "agent"):
         _record_start()
     if command in ("--version", "-v"):
@@ -41,6 +41,17 @@ def main() -> int:
         print(f"{name} version {version_with_commit()}")
         print(GO_VERSION)
         return 0
+    if command in ("server", "agent", "kubectl", "token", "etcd-snapshot"):
+        try:
+            unpack_programs(argv, os.environ)
+        except OSError as error:
+            log("fatal", f"Error: extracting data: {error.filename}: {error.strerror}")
+            return 1
+    return _run_command(command, argv)
+
+
+def _run_command(command: str, argv: list[str]) -> int:
+    usage = _USAGE.format(version=version_with_commit())
     if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
         return _run_client(command, argv)
     if [command, *argv[:1]] == ["token", "rotate"]:
@@ -82,6 +93,8 @@ def _run_client(command: str, argv: list[str]) -> int:
 
 def _run(command: str, options: Options) -> int:
     end_with_owner()
+    if file := options.value("log"):
+        log_to_file(file, also_to_stderr=options.is_set("alsologtostderr"))
     stop = threading.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())

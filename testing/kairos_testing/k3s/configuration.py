@@ -14,15 +14,8 @@ from kairos_testing.k3s.log import log
 
 
 def configured_arguments(command: str, argv: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the flags from the config files. Keys that the command does not know are skipped with a warning.
-
-    Raises OSError when a named file does not exist.
-    """
-    root = Path(environment.get("KAIROS_STAND_IN_ROOT") or "/")
-    given = environment.get("K3S_CONFIG_FILE") or _flag(argv)
-    main = Path(given) if given else root / "etc/rancher/k3s/config.yaml"
-    parts = sorted(path for path in main.with_name(f"{main.name}.d").glob("*") if path.suffix in (".yaml", ".yml"))
-    files = [main, *parts] if main.exists() or (given and not parts) else parts
+    """Return the flags from the config files. Keys that the command does not know are skipped with a warning."""
+    files = _files(find_flag(argv, "--config", "-c"), environment)
     known = {name for flag in FLAGS[command].values() for name in (flag.name, flag.short)}
     arguments = []
     for name, value in _merged(files).items():
@@ -35,11 +28,24 @@ def configured_arguments(command: str, argv: Sequence[str], environment: Mapping
     return arguments
 
 
-def _flag(argv: Sequence[str]) -> str:
-    """Return the value of --config, which must be known before the command line is parsed."""
+def configured_value(name: str, environment: Mapping[str, str]) -> str:
+    """Return the value of one key in the config files, without regard to --config."""
+    return _text(_merged(_files("", environment)).get(name))
+
+
+def _files(flag: str, environment: Mapping[str, str]) -> list[Path]:
+    """Return the config files that exist. A missing one is no error, even if the user has named it."""
+    root = Path(environment.get("KAIROS_STAND_IN_ROOT") or "/")
+    main = Path(environment.get("K3S_CONFIG_FILE") or flag or root / "etc/rancher/k3s/config.yaml")
+    parts = sorted(path for path in main.with_name(f"{main.name}.d").glob("*") if path.suffix in (".yaml", ".yml"))
+    return [main, *parts] if main.exists() else parts
+
+
+def find_flag(argv: Sequence[str], *names: str) -> str:
+    """Return the value of a flag that must be known before the command line is parsed."""
     for number, word in enumerate(argv):
         name, equals, value = word.partition("=")
-        if name in ("--config", "-c"):
+        if name in names:
             return value if equals else "".join(argv[number + 1 : number + 2])
     return ""
 

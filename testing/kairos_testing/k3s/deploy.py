@@ -26,6 +26,16 @@ DEPLOY_INTERVAL = 0.3
 """Seconds between scans of the manifests. k3s uses 15."""
 
 _SUFFIXES = frozenset((".yaml", ".yml", ".json"))
+_CHARTS = ("traefik-40.1.4+up40.1.0.tgz", "traefik-crd-40.1.4+up40.1.0.tgz")
+
+
+def write_charts(static: Path) -> None:
+    """Write k3s' own charts, as empty files, into `server/static`. Other files there stay (pkg/static/stage.go)."""
+    static.mkdir(mode=0o700, exist_ok=True)
+    (static / "charts").mkdir(mode=0o700, exist_ok=True)
+    for name in _CHARTS:
+        log("info", f"Writing static file: {static / 'charts' / name}")
+        (static / "charts" / name).touch(mode=0o600)
 
 
 class Deployer:

@@ -88,41 +88,66 @@ def _first_address() -> str:
 
 
 def serve_kubelet_health(options: Options) -> None:
-    """Answer /healthz on 127.0.0.1:10248 (`--kubelet-arg=healthz-port=`), as the kubelet does.
+    """Answer /healthz on port 10248 of the loopback address in the family of the node's first address.
 
     A free port is open when this returns, and so before any later line of the log.
     """
     port = int(options.component("kubelet-arg", "healthz-port", "10248"))
-    threading.Thread(target=_serve_health, args=(port, _listen_for_health(port)), daemon=True).start()
+    loopback = "::1" if _is_ipv6_first(options.values("node-ip")) else "127.0.0.1"
+    host = options.component("kubelet-arg", "healthz-bind-address", loopback)
+    threading.Thread(target=_serve_health, args=(host, port, _open_health_port(host, port)), daemon=True).start()
+
+
+def server_loopback(options: Options) -> str:
+    """Return a server's loopback address, in the family of the first range of Services (Control.Loopback)."""
+    return "::1" if _is_ipv6_first(options.values("service-cidr") or options.values("node-ip")) else "127.0.0.1"
+
+
+def _is_ipv6_first(addresses: list[str]) -> bool:
+    return bool(addresses) and ":" in addresses[0]
 
 
 def serve_registry(address: str, ports: Iterable[int]) -> None:
     """Listen on the ports of the embedded registry, which has no images. A port that is in use is only logged."""
     for port in ports:
         try:
-            server = http.server.ThreadingHTTPServer((address, port), _Health)
+            server = _open_port(address, port)
         except OSError as error:
             log("warning", f"Failed to start the embedded registry on port {port}: {error.strerror}")
         else:
             threading.Thread(target=server.serve_forever, daemon=True).start()
 
 
-def _listen_for_health(port: int) -> http.server.ThreadingHTTPServer | None:
+def _open_port(host: str, port: int) -> http.server.ThreadingHTTPServer:
+    kind = _Ipv6Server if ":" in host else http.server.ThreadingHTTPServer
+    return kind((host, port), _Health)
+
+
+def _open_health_port(host: str, port: int) -> http.server.ThreadingHTTPServer | None:
     """Return a server on the port. If the port is in use, log that and return None."""
     try:
-        return http.server.ThreadingHTTPServer(("127.0.0.1", port), _Health)
+        return _open_port(host, port)
     except OSError as error:
-        reason = f"listen tcp 127.0.0.1:{port}: bind: {os.strerror(error.errno or 0).lower()}"
+        reason = f"listen tcp {bracketed(host)}:{port}: bind: {os.strerror(error.errno or 0).lower()}"
         log("error", f"Failed to start healthz server: {reason}")
         return None
 
 
-def _serve_health(port: int, server: http.server.ThreadingHTTPServer | None) -> None:
+def _serve_health(host: str, port: int, server: http.server.ThreadingHTTPServer | None) -> None:
     """Serve /healthz forever. While the port is in use, retry (cmd/kubelet/app/server.go)."""
     while server is None:
         time.sleep(HEALTH_AGAIN)
-        server = _listen_for_health(port)
+        server = _open_health_port(host, port)
     server.serve_forever()
+
+
+def bracketed(address: str) -> str:
+    """Return an address as the host of a URL."""
+    return f"[{address}]" if ":" in address else address
+
+
+class _Ipv6Server(http.server.ThreadingHTTPServer):
+    address_family = socket.AF_INET6
 
 
 class _Health(http.server.BaseHTTPRequestHandler):

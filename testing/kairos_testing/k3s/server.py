@@ -20,7 +20,8 @@ from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
 from kairos_testing.k3s.authority import is_current, issue, new_authority
 from kairos_testing.k3s.critical import critical_settings, mismatches
-from kairos_testing.k3s.deploy import Deployer
+from kairos_testing.k3s.deploy import Deployer, write_charts
+from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
@@ -29,10 +30,12 @@ from kairos_testing.k3s.listener import listen
 from kairos_testing.k3s.log import Fatal, Shutdown, log
 from kairos_testing.k3s.node import (
     Places,
+    bracketed,
     check_interface,
     heartbeat_of,
     notify_systemd,
     serve_kubelet_health,
+    server_loopback,
     wait_for_start_time,
 )
 from kairos_testing.k3s.pair import Pair, authority_hash, write_private
@@ -113,6 +116,7 @@ class Server:
             threading.Thread(target=self._replicate, args=(api, stop), daemon=True).start()
         if api.is_member:
             self._write_credentials()
+            write_charts(self._directory / "static")
             deployer = Deployer(self._store, self._directory / "manifests")
             threading.Thread(target=deployer.run, args=(stop,), daemon=True).start()
             self._be_node(api, stop)
@@ -128,7 +132,8 @@ class Server:
             self._fetch_state(token)
         password = token.rpartition(":")[2] if token.startswith("K10") else token
         password = password or secrets.token_hex(16)
-        fresh = self._authorities() if self._store.is_new else {}
+        is_new = self._store.is_new
+        fresh = self._authorities() if is_new else {}
         kept = self._store.initialise(self._kind, password, fresh)
         objects.answer(self._store, "GET", "/api/v1/namespaces", {})  # creates the built-in namespaces
         for name, text in kept.items():
@@ -140,9 +145,19 @@ class Server:
         if self.HAS_PASSWORD_FILE:
             wanted = format_passwords(agent_password(self._options))
             reconcile_passwords(self._directory / "cred/passwd", *self._store.passwords(wanted), wanted)
+        self._share_encryption_key(is_new=is_new)
         external = self._options.values("node-external-ip")
         self._store.serve(running_version(), self._options.value("advertise-address") or (*external, self._me.ip)[0])
         return password
+
+    def _share_encryption_key(self, *, is_new: bool) -> None:
+        """Store the key of a new cluster, or take it from the datastore. A later key stays on this server's disk."""
+        if is_new:
+            ensure_encryption_key(self._options, self._directory)
+        stored = self._store.credentials(read_encryption_files(self._directory) if is_new else {})
+        for name, text in stored.items():
+            write_private(self._directory / name, text)
+        ensure_encryption_key(self._options, self._directory)
 
     def _fetch_state(self, token: str) -> None:
         if not token:
@@ -192,13 +207,13 @@ class Server:
     @property
     def _url(self) -> str:
         host = self._options.value("advertise-address") or self._me.ip
-        return f"https://{_bracketed(host)}:{self._port}"
+        return f"https://{bracketed(host)}:{self._port}"
 
     @property
     def _loopback(self) -> str:
         """The host address that this machine uses to reach its own API server."""
         bound = self._options.value("bind-address")
-        return _bracketed(bound) if bound not in ("", "0.0.0.0", "::") else "127.0.0.1"
+        return bracketed(bound if bound not in ("", "0.0.0.0", "::") else server_loopback(self._options))
 
     def _become_member(self, stop: threading.Event) -> bool:
         """Add this server to the etcd member list, both locally and on the server being joined. Return True on success.
@@ -427,8 +442,4 @@ def _member(name: str, url: str) -> str:
 
 def _peer_url(url: str) -> str:
     """Return a member's etcd peer URL, derived from its API server URL."""
-    return f"https://{_bracketed(urlsplit(url).hostname or '')}:2380"
-
-
-def _bracketed(address: str) -> str:
-    return f"[{address}]" if ":" in address else address
+    return f"https://{bracketed(urlsplit(url).hostname or '')}:2380"

@@ -92,6 +92,13 @@ class Store:
             text, stored_at = state["passwd"] = state.get("passwd") or [first, time.time()]
             return text, stored_at
 
+    def credentials(self, first: Mapping[str, str]) -> Mapping[str, str]:
+        """Return the datastore's other files of `cred`, by path. Only the cluster's first start stores them."""
+        with self._transaction() as state:
+            if state.get("credentials") is None:
+                state["credentials"] = dict(first)
+            return dict(state["credentials"])
+
     @property
     def version(self) -> str:
         """The version of the server that last started with this file."""
@@ -287,7 +294,7 @@ class Store:
     def merge(self, theirs: Mapping[str, Any]) -> None:
         """Merge another server's copy of the cluster state into this one. Newer data wins."""
         with self._transaction() as state:
-            for key in ("kind", "secrets", "token", "passwd"):
+            for key in ("kind", "secrets", "token", "passwd", "credentials"):
                 state.setdefault(key, theirs.get(key))
             if theirs.get("rotations", 0) > state.get("rotations", 0):
                 state |= {key: theirs[key] for key in ("token", "rotations")}

@@ -43,8 +43,14 @@ def find(computer: Computer, command: Sequence[str]) -> Program | None:
         return Program(main=restic.on_export, start_time=_RESTIC_START)
     if command[0] in (PYTHON, "python"):
         return _python(command)
+    if list(command[:3]) == ["ip", "link", "delete"]:
+        return Program(main=lambda: f'Cannot find device "{command[3]}"')
     if list(command[:2]) == ["/bin/sh", "-c"]:
         return Program(main=_run_wrapper)
+    return _script(computer, command)
+
+
+def _script(computer: Computer, command: Sequence[str]) -> Program | None:
     for directory in [""] if "/" in command[0] else PATH.split(":"):
         path = os.path.join(directory, command[0])
         if real.access(resolve(path) if path.startswith("/lab/") else computer.root + path, os.X_OK):

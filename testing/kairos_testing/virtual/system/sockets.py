@@ -262,9 +262,11 @@ class Socket(internals.SocketFiles, Descriptor):
         ports[self.type, port] = self
 
     def _route(self, host: str) -> tuple[Computer | None, str, str]:
-        """Return the computer that has an address, that address as plain IPv4, and the source address to use."""
+        """Return the computer that has an address, that address in plain form, and the source address to use."""
         host = host.removeprefix("::ffff:")
-        if host.startswith("127.") or host in (*_ANY, "::1", "localhost"):
+        if host == "::1":
+            return self._computer, host, host
+        if host.startswith("127.") or host in (*_ANY, "localhost"):
             return self._computer, "127.0.0.1", "127.0.0.1"
         if ":" in host or self._computer.address not in kernel.computers:
             raise os_error(errno.ENETUNREACH)

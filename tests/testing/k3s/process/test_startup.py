@@ -23,7 +23,7 @@ def test_the_fake_identifies_itself_in_its_version_help_log_and_node_list(server
     (server.root / "k3s.new").symlink_to(server.root / "bin/k3s")
     assert "k3s.new version stand-in " in subprocess.check_output([server.root / "k3s.new", "--version"], text=True)
     assert "fake" in server.run("help").stdout
-    assert "stand-in" in (server.root / "log").read_text().splitlines()[0]
+    assert "Starting k3s stand-in" in (server.root / "log").read_text()
     assert "stand-in" in server.run("kubectl", "get", "nodes").stdout
 
 
@@ -151,7 +151,7 @@ def test_config_file_keys_act_as_flags_and_override_the_environment(make: Callab
     assert {name: labels.get(name) for name in "abc"} == {"a": "1", "b": "2", "c": "3"}
     assert "Unknown flag --no-such-flag found in config.yaml" in (first.root / "log").read_text()
     done = agent.run("agent", "--config=/no/such.yaml")
-    assert (done.returncode, "/no/such.yaml" in done.stderr) == (1, True)
+    assert (done.returncode, "--token is required" in done.stderr) == (1, True), "a missing file is no error"
 
 
 def test_a_server_exits_if_its_port_is_in_use(server: Node, make: Callable[[str], Node]) -> None:

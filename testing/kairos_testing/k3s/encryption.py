@@ -1,0 +1,46 @@
+"""The key file of `--secrets-encryption`. The fake keeps and shares it as k3s does, but encrypts nothing with it.
+
+Source: k3s-io/k3s, pkg/daemons/control/deps/deps.go (genEncryptionConfigAndState) and pkg/cluster/storage.go (Save).
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import secrets
+from pathlib import Path
+
+from kairos_testing.k3s.flags import Options
+from kairos_testing.k3s.log import Fatal
+from kairos_testing.k3s.pair import write_private
+
+CONFIG = "cred/encryption-config.json"
+STATE = "cred/encryption-state.json"
+
+
+def ensure_encryption_key(options: Options, directory: Path) -> None:
+    """Generate a key if the server has the flag and no key file, whatever the other servers have. Raises Fatal."""
+    if not options.is_set("secrets-encryption"):
+        return
+    provider = options.value("secrets-encryption-provider", "aescbc")
+    if provider not in ("aescbc", "secretbox"):
+        raise Fatal(f"Error: preparing server: unsupported secrets-encryption-provider {provider}")
+    config = directory / CONFIG
+    is_new = not config.exists() or config.stat().st_size == 0
+    if is_new:
+        write_private(config, _new_config(provider))
+    if is_new or not (directory / STATE).exists():
+        write_private(directory / STATE, f"start-{hashlib.sha256(config.read_bytes()).hexdigest()}")
+
+
+def read_encryption_files(directory: Path) -> dict[str, str]:
+    """Return the files that a cluster's first start stores in the datastore, by their paths below `server`."""
+    return {name: (directory / name).read_text() for name in (CONFIG, STATE) if (directory / name).exists()}
+
+
+def _new_config(provider: str) -> str:
+    key = {"name": f"{provider}key", "secret": base64.b64encode(secrets.token_bytes(32)).decode()}
+    resources = [{"resources": ["secrets"], "providers": [{provider: {"keys": [key]}}, {"identity": {}}]}]
+    config = {"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": resources}
+    return json.dumps(config, separators=(",", ":"))
