@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,21 +15,13 @@ from tests.system.real_cluster import TIMEOUT
 
 
 async def distribution_with_addons():
-    """Return the selected distribution with all of its own add-ons, for a test of storage or the Ingress."""
+    """Return the selected distribution for a test that needs storage or the Ingress."""
     distribution = await asyncio.to_thread(selected_distribution)
     if not isinstance(distribution, K3sRelease):
         return distribution
     if missing := {"local-storage", "servicelb", "traefik"}.difference(distribution.available_addons):
         pytest.skip(f"not run: {distribution.directory} lacks the images for {', '.join(sorted(missing))}")
-    return replace(distribution, addons=distribution.available_addons)
-
-
-async def distribution_with_storage():
-    """Return the selected distribution. Of k3s' add-ons it runs the provisioner of volumes, if it has its images."""
-    distribution = await asyncio.to_thread(selected_distribution)
-    if not isinstance(distribution, K3sRelease):
-        return distribution
-    return replace(distribution, addons={"local-storage"}.intersection(distribution.available_addons))
+    return distribution
 
 
 async def provide_ingress(distribution, kubectl):
@@ -46,6 +37,12 @@ async def two_versions():
     if older is None:
         pytest.skip("not run: it needs an older release. Give its directory after that of the newer one")
     return older, await asyncio.to_thread(selected_distribution)
+
+
+async def older_and_selected():
+    """Return the older distribution and the selected one, or that one twice, for a test whose upgrade is optional."""
+    selected = await asyncio.to_thread(selected_distribution)
+    return await asyncio.to_thread(older_distribution) or selected, selected
 
 
 def kube_vip_archive():

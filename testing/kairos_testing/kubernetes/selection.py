@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_testing.kubernetes.distribution import Distribution, fetch_kubernetes, fetch_older_kubernetes
@@ -18,7 +19,10 @@ AnyDistribution = Distribution | K3sRelease | K0sRelease
 
 
 def selected_distribution() -> AnyDistribution:
-    """Return the release of $KAIROS_TEST_ENGINE in the directory $KAIROS_TEST_RELEASE, or upstream Kubernetes."""
+    """Return the release of $KAIROS_TEST_ENGINE in the directory $KAIROS_TEST_RELEASE, or upstream Kubernetes.
+
+    As on a user's machines, k3s runs every add-on for which it has the images.
+    """
     if _engine() == Distribution.engine:
         return fetch_kubernetes()
     if not os.environ.get(RELEASE):
@@ -40,7 +44,8 @@ def _engine() -> str:
 
 def _read(directory: Path) -> AnyDistribution:
     if _engine() == K3sRelease.engine:
-        return K3sRelease.read(directory)
+        release = K3sRelease.read(directory)
+        return replace(release, addons=release.available_addons)
     if _engine() == K0sRelease.engine:
         return K0sRelease.read(directory)
     raise LabError(f"{ENGINE} is {_engine()!r}. Set it to k3s, k0s or kubeadm")

@@ -9,7 +9,6 @@ import shutil
 import sys
 from collections import Counter
 from contextlib import asynccontextmanager
-from dataclasses import replace
 from itertools import pairwise
 from pathlib import Path
 from secrets import token_hex
@@ -24,7 +23,7 @@ from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from kairos_testing.volumes import fetch_restic
 from tests.system.deploy.own_k3s import sh
-from tests.system.engines import two_versions
+from tests.system.engines import older_and_selected
 
 pytestmark = [
     pytest.mark.system,
@@ -76,7 +75,7 @@ def with_installer(release):
 def with_storage(release):
     if "local-storage" not in with_installer(release).available_addons:
         pytest.skip("not run: it needs a release of k3s with the images of local-storage")
-    return replace(release, addons=("local-storage",))
+    return release
 
 
 def flags_of(release, section):
@@ -257,7 +256,7 @@ async def run(site, command):
 
 
 async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_handed_back(site):
-    older, newer = map(with_storage, await two_versions())
+    older, newer = map(with_storage, await older_and_selected())
     server = await site.add("server")
     agent = await site.add("agent")
     for machine in site.machines:
@@ -290,7 +289,7 @@ async def test_a_server_and_an_agent_are_adopted_live_as_any_cluster_and_are_han
 
 async def add_machine_and_upgrade(site, kubectl, older, newer):
     for each in (older, newer):
-        await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version)
+        await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version, dirs_exist_ok=True)
     await site.laptop.run("chown", "-R", "admin", f"{site.home}/mirror")
     new = await site.add("new")
     await newer.add_images(new, "kairos-testing", newer.images)
@@ -298,7 +297,8 @@ async def add_machine_and_upgrade(site, kubectl, older, newer):
     own = yaml.safe_load(site.machines[0].path("/etc/kairos/restic.yaml").read_text())
     new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
     await run(site, "kairos deploy new")
-    await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
+    if older is not newer:
+        await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
     nodes = (await kubectl.get("nodes"))["items"]
     assert [each["status"]["nodeInfo"]["kubeletVersion"] for each in nodes] == [newer.version] * 3
     await until_page(site, "first")
@@ -337,7 +337,7 @@ async def has_flag(kubectl, node, flag):
 
 
 async def test_after_an_apply_and_a_hand_back_the_first_installer_commands_upgrade_the_cluster(site):
-    older, newer = map(with_installer, await two_versions())
+    older, newer = map(with_installer, await older_and_selected())
     server = await site.add("server")
     agent = await site.add("agent")
     for machine in site.machines:
@@ -345,9 +345,7 @@ async def test_after_an_apply_and_a_hand_back_the_first_installer_commands_upgra
 
     async def install_server():
         own = {"INSTALL_K3S_EXEC": "server --cluster-cidr 10.244.0.0/16", "K3S_KUBECONFIG_MODE": "640"}
-        # The test needs no pod, and the CoreDNS of a release that is built from source may not fit its k3s.
-        flags = dict.fromkeys([*flags_of(older, "k3s"), "--disable=coredns", "--kubelet-arg=event-qps=6"])
-        await run_installer(server, *flags, **own)
+        await run_installer(server, *flags_of(older, "k3s"), "--kubelet-arg=event-qps=6", **own)
 
     async def install_agent():
         token = server.path(f"{DATA}/server/token").read_text().strip()

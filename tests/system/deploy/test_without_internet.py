@@ -15,7 +15,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from tests.system.deploy.conftest import ARCH, ROOT, TIMEOUT
 from tests.system.deploy.total_loss import lose_everything, recovery_phrase, type_in
-from tests.system.engines import two_versions
+from tests.system.engines import older_and_selected
 from tests.system.restic_release import publish_restic
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(3000)]
@@ -79,7 +79,7 @@ class RealK3s:
 
     async def publish(self, site):
         for each in self.releases:
-            await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version)
+            await asyncio.to_thread(shutil.copytree, each.directory, site.mirror / each.version, dirs_exist_ok=True)
 
     async def equip(self, site, machines):
         newer = self.releases[-1]
@@ -190,9 +190,10 @@ async def deploy_and_upgrade(site, k3s):
     minor = new.rpartition(".")[0]
     (site.mirror / minor).write_text(new)
     await fetch(site, re.sub(r"v1\.\S+", minor, gather), *commands_below("Add container images"))
-    for command in upgrades:
-        await run(site, command)
-    await k3s.check(site, new)
+    if new != old:
+        for command in upgrades:
+            await run(site, command)
+        await k3s.check(site, new)
     gone = ("stick", "mirror", ".cache/kairos/dist")  # the last, as if another computer had fetched the files
     await site.laptop.run("rm", "-r", *(f"{site.home}/{each}" for each in gone))
     return phrase
@@ -238,7 +239,7 @@ async def test_the_fake_k3s_and_its_images_reach_every_machine_in_a_clusters_lif
 @pytest.mark.kubernetes
 @pytest.mark.acceptance
 async def test_pods_run_after_a_deployment_an_upgrade_a_new_machine_and_a_rebuild(site, tmp_path):
-    older, newer = await two_versions()
+    older, newer = await older_and_selected()
     if not isinstance(newer, K3sRelease):
         pytest.skip("not run: kairos deploy installs only k3s")
     await live(site, RealK3s(older, newer), tmp_path / "nas")

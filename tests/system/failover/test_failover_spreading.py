@@ -9,7 +9,6 @@ from kairos_testing.kubernetes.ingress import install_traefik
 from kairos_testing.kubernetes.kubectl import eventually, is_ready
 from kairos_testing.lab import LabError
 from kairos_testing.volumes import claim_object
-from tests.system.engines import distribution_with_storage
 from tests.system.real_cluster import KEY, TIMEOUT, cluster_of
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.kubernetes, pytest.mark.timeout(2400)]
@@ -79,7 +78,7 @@ def stateful_set(name, **pod):
 
 
 async def test_dns_and_traefik_are_spread_and_the_laptop_names_the_remaining_risks(forks):
-    async with cluster_of(forks, 3, distribution=await distribution_with_storage(), elects=False) as cluster:
+    async with cluster_of(forks, 3, elects=False) as cluster:
         kubectl = cluster.kubectl
         laptop = cluster.laptop
         upgrade = await install_traefik_with_helm(kubectl)

@@ -7,12 +7,11 @@ import pytest
 import yaml
 
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
-from kairos_testing.kubernetes import K3sRelease, Kubectl, Workload
+from kairos_testing.kubernetes import K3sRelease, Kubectl, Workload, selected_distribution
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from tests.example_plugins import install_example
-from tests.system.engines import distribution_with_storage
 from tests.system.real_cluster import TIMEOUT, are_ready, kairos, logs_on_failure
 
 pytestmark = pytest.mark.system
@@ -75,7 +74,7 @@ def lacks_subnet(seen):
 @pytest.mark.thorough
 @pytest.mark.timeout(1500)
 async def test_the_cluster_test_passes_over_nebula_and_pods_reconnect_after_nebula_restarts():
-    distribution = await distribution_with_storage()
+    distribution = await asyncio.to_thread(selected_distribution)
     async with Lab(containers=True) as lab, logs_on_failure(lab):
         *nodes, laptop = await add_machines(lab, "node-1", "node-2", "laptop")
         distribution.install_kubectl(laptop)
