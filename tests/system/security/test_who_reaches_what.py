@@ -5,6 +5,7 @@ without the firewall and without the guest's rules.
 """
 
 import asyncio
+from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -13,16 +14,23 @@ import pytest
 from kairos_testing.agents import SOCKET
 from kairos_testing.images import REGISTRY, web_application
 from kairos_testing.kubernetes.images import BUSYBOX
-from kairos_testing.kubernetes.ingress import application_objects, install_traefik
+from kairos_testing.kubernetes.ingress import application_objects
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.service_lb import service_lb
 from kairos_testing.lab import LabError
 from kairos_testing.volumes import volume_object
+from tests.system.engines import distribution_with_addons, provide_ingress
 from tests.system.real_cluster import KEY, TIMEOUT, cluster_of, kairos
 from tests.system.security import visitors
 from tests.system.security.visitors import Visitor, fetch, resolve
 
-pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.kubernetes, pytest.mark.timeout(2400)]
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.thorough,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.timeout(2400),
+]
 
 SECURITY = Path(__file__).parents[3] / "docs/explanation/security.md"
 
@@ -39,7 +47,7 @@ NOT_TLS = "400 Bad Request"
 
 PI_HOLE = """
 printf '. {\\n hosts {\\n 192.0.2.1 ads.example\\n }\\n}\\n' >/Corefile
-exec coredns -conf /Corefile
+exec /programs/coredns -conf /Corefile
 """
 """A DNS server that knows one name. The cluster's own CoreDNS would not do: it knows the names below .kairos."""
 
@@ -88,7 +96,11 @@ class Addresses:
 
 
 async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_with_the_nodes(forks):
-    async with cluster_of(forks, 2, elects=False) as cluster, service_lb(cluster.kubectl):
+    distribution = await distribution_with_addons()
+    async with (
+        cluster_of(forks, 2, distribution=distribution, elects=False) as cluster,
+        nullcontext() if distribution.engine == "k3s" else service_lb(cluster.kubectl),
+    ):
         addresses = await addresses_of(cluster)
         await start_programs(cluster, addresses)
         await deploy_shop(cluster, addresses)
@@ -200,7 +212,7 @@ def service(name, kind, port, app="front"):
 async def deploy_shop(cluster, addresses):
     """Run a pushed image with a volume and an Ingress, and on every node with a Secret and each kind of port."""
     kubectl = cluster.kubectl
-    await install_traefik(kubectl)
+    await provide_ingress(cluster.distribution, kubectl)
     cluster.laptop.path("/run/shop.tar").write_bytes(web_application("shop:1", SHOP_PAGE))
     await kairos(cluster.laptop, "image", "push", "/run/shop.tar")
     await kubectl.run("create", "secret", "generic", "shop", f"--from-literal=password={PASSWORD}")
@@ -297,7 +309,7 @@ async def shop_targets(cluster, addresses):
         "another namespace's Secret": Target(
             [
                 "kubectl get --namespace=default secret shop",
-                "cat /etc/kubernetes/admin.conf",
+                f"cat {cluster.distribution.admin_kubeconfig}",
                 *(f"cat {file}" for file in secret_files),
             ],
             [],
@@ -375,9 +387,11 @@ async def check_dns_service(cluster, addresses, columns):
     """A Service on port 53, such as a Pi-hole, gets the LAN's queries. The guests' queries still go to the nodes."""
     kubectl = cluster.kubectl
     container = {"image": BUSYBOX, "imagePullPolicy": "Never", "command": ["sh", "-c", PI_HOLE]}
+    container["volumeMounts"] = [{"name": "programs", "mountPath": "/programs"}]
+    volumes = [{"name": "programs", "hostPath": {"path": str(await visitors.upstream_programs())}}]
     balancer = service("pi-hole", "LoadBalancer", 53, app="pi-hole")
     balancer["spec"]["ports"] = [{"name": each.lower(), "port": 53, "protocol": each} for each in ("UDP", "TCP")]
-    await kubectl.apply(visitors.daemon_set("default", "pi-hole", container), balancer)
+    await kubectl.apply(visitors.daemon_set("default", "pi-hole", container, volumes=volumes), balancer)
     await until_addresses(kubectl, "pi-hole", addresses.vpn)
 
     await until_all_succeed(columns["neighbor"], [resolve("ads.example", each) for each in addresses.lan])

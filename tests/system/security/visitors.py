@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
-from kairos_testing.kubernetes import Kubectl
+from kairos_testing.kubernetes import Kubectl, fetch_kubernetes
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
@@ -18,7 +18,10 @@ PATIENCE = 8
 """Seconds that an attempt waits for an answer. Each "no" that comes from a dropped packet takes this long."""
 
 KUBECTL = "/usr/local/bin/kubectl"
-"""The kit's kubectl, on machines and in pods."""
+"""The kit's kubectl on machines."""
+
+TOOLS = "/tools"
+"""The volume with kubectl in pods."""
 
 NOBODY = ("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups")
 
@@ -78,7 +81,7 @@ def on_machine(machine, user=(), kubeconfig=""):
 
 def in_pod(kubectl, namespace, name):
     async def shell(script):
-        command = ("sh", "-c", f'kubectl() {{ {KUBECTL} "$@"; }}\n{script}')
+        command = ("sh", "-c", f'kubectl() {{ {TOOLS}/kubectl "$@"; }}\n{script}')
         return await kubectl.run("exec", f"--namespace={namespace}", name, "--", *command, timeout=TIMEOUT)
 
     return shell
@@ -144,7 +147,7 @@ async def _with_all_routes(cluster, text):
 
 async def add_pods(cluster):
     await cluster.kubectl.run("create", "namespace", "other")
-    return Visitor(await _start_pods(cluster.kubectl, "other", {"image": BUSYBOX, "imagePullPolicy": "Never"}))
+    return Visitor(await _start_pods(cluster, cluster.kubectl, "other", {"image": BUSYBOX, "imagePullPolicy": "Never"}))
 
 
 async def add_colleague(cluster, image):
@@ -155,7 +158,7 @@ async def add_colleague(cluster, image):
     text = await kairos(cluster.laptop, "get-kubeconfig", "--user", "alice", "--role", "edit", "--namespace", "team")
     kubectl = Kubectl.with_kubeconfig(computer, text)
     await eventually(lambda: kubectl.get("pods", "--namespace=team"), TIMEOUT)
-    pods = await _start_pods(kubectl, "team", {"image": image, "securityContext": RESTRICTED})
+    pods = await _start_pods(cluster, kubectl, "team", {"image": image, "securityContext": RESTRICTED})
     return Visitor([on_machine(computer, kubeconfig=kubectl.kubeconfig), *pods]), kubectl
 
 
@@ -164,7 +167,7 @@ def local_user(cluster):
 
 
 def root(cluster):
-    master = on_machine(cluster.masters[0].machine, kubeconfig="/etc/kubernetes/admin.conf")
+    master = on_machine(cluster.masters[0].machine, kubeconfig=cluster.distribution.admin_kubeconfig)
     return Visitor([master, *(on_machine(agent.machine) for agent in cluster.workers)])
 
 
@@ -185,8 +188,19 @@ def daemon_set(namespace, name, container, **pod):
     }
 
 
-async def _start_pods(kubectl, namespace, container):
-    await kubectl.apply(daemon_set(namespace, "shell", {"command": ["sleep", "2147483647"], **container}))
+async def upstream_programs():
+    """Return a directory with kubectl and CoreDNS, which run in the kit's images on any engine."""
+    return (await asyncio.to_thread(fetch_kubernetes)).prefix / "bin"
+
+
+async def _start_pods(cluster, kubectl, namespace, container):
+    mount = {"name": "tools", "mountPath": TOOLS}
+    container = {"command": ["sleep", "2147483647"], "volumeMounts": [mount], **container}
+    await kubectl.apply(daemon_set(namespace, "shell", container, volumes=[{"name": "tools", "emptyDir": {}}]))
     await kubectl.run("rollout", "status", f"--namespace={namespace}", "daemonset/shell", timeout=TIMEOUT)
     pods = (await kubectl.get("pods", f"--namespace={namespace}"))["items"]
+    machines = {agent.name: agent.machine for agent in cluster.agents}
+    for pod in pods:
+        volume = f"/var/lib/kubelet/pods/{pod['metadata']['uid']}/volumes/kubernetes.io~empty-dir/tools"
+        await machines[pod["spec"]["nodeName"]].run("cp", str(await upstream_programs() / "kubectl"), volume)
     return [in_pod(kubectl, namespace, pod["metadata"]["name"]) for pod in pods]
