@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
+from types import MappingProxyType
 
 from kairos_core.errors import EngineError
 
@@ -47,6 +48,12 @@ class Upgrader(ABC):
     """The masters' version, if known before the first start. An engine downloads it rather than the newest one."""
     mirror_variables: tuple[str, str] = ("", "")
     """The environment variables that name a mirror of the releases, and one of the channels, for commands."""
+    etcd_versions: Mapping[str, str] = MappingProxyType({})
+    """The oldest etcd that a release has, by the name of the first release for which that holds.
+
+    With it, no master skips a version that etcd requires, or goes back to an etcd that cannot open its data. Leave it
+    empty if etcd's minor version changes only with that of Kubernetes, and needs no such step.
+    """
 
     @abstractmethod
     def release_name(self, version: str) -> str:
@@ -89,6 +96,10 @@ class Upgrader(ABC):
         The names of image archives contain `.tar`. Before the installation, these are the files that it will use.
         """
         return {}
+
+    def has_etcd(self) -> bool:
+        """Return True if this machine has the data of a member of etcd. Needed only with `etcd_versions`."""
+        return False
 
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""

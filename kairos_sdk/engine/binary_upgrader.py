@@ -21,10 +21,11 @@ from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.etcd_versions import etcd_step_problem
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
-from kairos_sdk.engine.release_names import is_older, release_name
+from kairos_sdk.engine.release_names import is_older, release_name, release_order
 from kairos_sdk.host.files import replacing
 from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.trees import delete_tree
@@ -76,6 +77,8 @@ class BinaryUpgrader(Upgrader):
     """The suffix of a version's first release, such as `k3s1`. Upstream Kubernetes has none."""
     import_directory = ""
     """The directory, within the engine's data directory, whose image archives the engine imports while it runs."""
+    etcd_directory = ""
+    """The directory, within the engine's data directory, that exists only on a member of etcd."""
 
     def __init__(
         self, disk: Disk, home: Home, *, arguments: Sequence[str] = (), mirror: Callable[[], MirrorScope] | None = None
@@ -154,7 +157,15 @@ class BinaryUpgrader(Upgrader):
         program = self.disk.path(f"{_OS_BINARIES}/{self.programs[0]}")
         return program if is_kairos_os(self.disk.root) and program.exists() else None
 
+    def has_etcd(self) -> bool:
+        data = self.disk.state().data_directory
+        return bool(data and self.etcd_directory) and os.path.exists(self.disk.path(f"{data}/{self.etcd_directory}"))
+
     def minor_upgrade_problem(self, installed: str) -> str:
+        if (numbers := release_order(installed)) and self.has_etcd():
+            following = self.release_name(f"{numbers[0]}.{numbers[1] + 1}.0")
+            if problem := etcd_step_problem(self.etcd_versions, installed, following):
+                return problem
         with datastore_errors("read the kubelet's settings"):
             is_refused = installed.startswith("v1.34.") and self._refuses_cgroups()
         return _CGROUP_V1.format(self.cgroup_v1_fix) if is_refused else ""

@@ -8,6 +8,7 @@ from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
+from kairos_sdk.engine.etcd_versions import etcd_step_problem
 
 
 async def examine_os_version(upgrader: Upgrader | None) -> list[Finding]:
@@ -42,6 +43,8 @@ def _step_problem(upgrader: Upgrader, installed: str, wanted: str) -> str:
         return "an older version may not open the data. Upgrade the OS first"
     if new[1] > old[1] + 1:
         return f"that would skip 1.{old[1] + 1}. Install that version first, with kairos upgrade kubernetes"
+    if upgrader.has_etcd() and (problem := etcd_step_problem(upgrader.etcd_versions, installed, wanted)):
+        return problem
     return upgrader.minor_upgrade_problem(installed) if new[1] > old[1] else ""
 
 

@@ -14,10 +14,8 @@ from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import value_at
 
-BEFORE_ETCD_3_6 = "v1.33.8+k0s.1"
-"""The first release of k0s 1.33 with etcd 3.5.26 or later. From an older etcd, removed members can come back in etcd
-3.6, which k0s 1.34 has. Source: embedded-bins/Makefile.variables."""
-
+_ETCD_VERSIONS = {"v1.31.0+k0s.0": "3.5.0", "v1.33.8+k0s.1": "3.5.26", "v1.34.0+k0s.0": "3.6.0"}
+"""Source: embedded-bins/Makefile.variables."""
 
 _MIRROR = re.compile(r"^[^#\n]*(registry\.mirrors\.|config_path\s*=)", re.MULTILINE)
 _BUNDLE_RENAMED = (1, 36, 1)
@@ -42,6 +40,8 @@ class K0sUpgrader(BinaryUpgrader):
     url = "https://github.com/k0sproject/k0s/releases/download"
     programs = ("k0s",)
     import_directory = "images"
+    etcd_versions = _ETCD_VERSIONS
+    etcd_directory = "etcd/member"
     first_build = "k0s.0"
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 
@@ -56,13 +56,6 @@ class K0sUpgrader(BinaryUpgrader):
                 name="images.tar", path=f"{version}/k0s-airgap-bundle-{bundle}", checksums=sums, is_images=True
             ),
         )
-
-    def minor_upgrade_problem(self, installed: str) -> str:
-        numbers, needed = (version_numbers(each, with_build=True) or () for each in (installed, BEFORE_ETCD_3_6))
-        is_old = (1, 33) < numbers < needed
-        if is_old and self.disk.path(f"{self.disk.state().data_directory}/etcd/member").exists():
-            return f"k0s 1.34 needs etcd 3.5.26 first. Upgrade to {BEFORE_ETCD_3_6} or a later 1.33 release"
-        return super().minor_upgrade_problem(installed)
 
     def find(self, name: str) -> str | None:
         return find_program(self.disk.root)

@@ -25,19 +25,22 @@ from kairos_engine_k3s.release import (
     checked_version,
     parse_version,
 )
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.service.definition import Home
 from kairos_sdk.service.installed_files import Disk
 
-BEFORE_ETCD_3_6 = "v1.33.7+k3s3"
-"""The first release of k3s 1.33 with etcd 3.5.26. From an older etcd, removed members can come back in etcd 3.6, which
-k3s 1.34 has. Source: k3s#13485 and k3s#13493."""
-
-_ETCD_STEPS = {33: (BEFORE_ETCD_3_6, "3.5.26"), 36: ("v1.36.2+k3s1", "3.6.11")}
-"""By minor version: its first release from which etcd can take the step to the next, and the etcd that this needs.
-Source: etcd.io, upgrades/upgrade_3_7; docs.k3s.io, release-notes."""
+_ETCD_VERSIONS = {
+    "v1.31.0+k3s1": "3.5.13",
+    "v1.32.11+k3s3": "3.5.26",
+    "v1.33.0+k3s1": "3.5.21",
+    "v1.33.7+k3s3": "3.5.26",
+    "v1.33.11+k3s1": "3.6.7",
+    "v1.34.0+k3s1": "3.6.4",
+    "v1.36.2+k3s1": "3.6.12",
+    "v1.37.0+k3s1": "3.7.0",
+}
+"""Source: the history of go.mod on k3s' release branches, and k3s#13494 for 1.32."""
 
 
 class K3sUpgrader(BinaryUpgrader):
@@ -50,6 +53,8 @@ class K3sUpgrader(BinaryUpgrader):
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"
     import_directory = IMPORTS
+    etcd_versions = _ETCD_VERSIONS
+    etcd_directory = "server/db/etcd/member"
 
     def __init__(
         self,
@@ -118,14 +123,6 @@ class K3sUpgrader(BinaryUpgrader):
 
     def expected_version(self) -> str:
         return self.ordered or self.disk.read(VERSION_SETTING) or ""
-
-    def minor_upgrade_problem(self, installed: str) -> str:
-        numbers = version_numbers(installed, with_build=True) or ()
-        for minor, (release, etcd) in _ETCD_STEPS.items():
-            is_old = (1, minor) < numbers < (version_numbers(release, with_build=True) or ())
-            if is_old and self.disk.path(f"{self.disk.state().data_directory}/server/db/etcd/member").exists():
-                return f"k3s 1.{minor + 1} needs etcd {etcd} first. Upgrade to {release} or a later 1.{minor} release"
-        return super().minor_upgrade_problem(installed)
 
     def find(self, name: str) -> str | None:
         return find_program(self.disk.root)

@@ -44,6 +44,30 @@ def test_an_engine_specific_upgrade_problem_blocks_only_minor_version_upgrades()
     assert cluster_problems(masters, "v1.33.8+k3s1") == []
 
 
+@pytest.mark.parametrize(
+    ("engine", "installed", "wanted", "advice"),
+    [
+        ("k3s", "v1.33.6+k3s1", "v1.33.13+k3s1", "kairos upgrade kubernetes v1.33.7+k3s3"),
+        ("k3s", "v1.33.7+k3s1", "v1.33.11-rc1+k3s1", "kairos upgrade kubernetes v1.33.7+k3s3"),
+        ("k3s", "v1.33.6+k3s1", "v1.34.10+k3s1", "kairos upgrade kubernetes v1.33.7+k3s3"),
+        ("k3s", "v1.32.7+k3s1", "v1.33.13+k3s1", "kairos upgrade kubernetes v1.33.7+k3s3"),
+        ("k3s", "v1.36.1+k3s1", "v1.37.0+k3s1", "kairos upgrade kubernetes v1.36.2+k3s1"),
+        ("k3s", "v1.33.11+k3s1", "v1.33.10+k3s1", "lose all later changes: kairos rollout undo"),
+        ("k3s", "v1.31.4+k3s1", "v1.32.13+k3s1", ""),
+        ("k3s", "v1.32.7+k3s1", "v1.33.10+k3s1", ""),
+        ("k3s", "v1.32.13+k3s1", "v1.33.13+k3s1", ""),
+        ("k3s", "v1.33.7+k3s3", "v1.33.13+k3s1", ""),
+        ("k3s", "v1.33.13+k3s1", "v1.34.1+k3s1", ""),
+        ("k0s", "v1.33.4+k0s.0", "v1.34.3+k0s.0", "kairos upgrade kubernetes v1.33.8+k0s.1"),
+        ("k0s", "v1.33.4+k0s.0", "v1.33.13+k0s.0", ""),
+        ("kubeadm", "v1.33.4", "v1.34.3", ""),
+    ],
+)
+def test_a_master_neither_skips_a_step_of_etcd_nor_goes_back_to_an_older_one(engine, installed, wanted, advice):
+    problems = cluster_problems([machine("m", installed)], wanted, load_engine(engine).upgrader().etcd_versions)
+    assert [each.endswith(advice) for each in problems] == ([True] if advice else [])
+
+
 def test_the_upgrade_error_names_a_master_whose_agent_is_too_old():
     with pytest.raises(FleetError, match="the master m cannot upgrade Kubernetes: its agent is too old"):
         _upgrader_of([machine("m", "v1.33.4+k3s1")])

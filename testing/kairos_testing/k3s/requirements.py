@@ -14,26 +14,44 @@ from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, Shutdown
 from kairos_testing.k3s.pair import write_private
 
-_ETCD_STEPS = {"3.6.0": (1, 33, 7, 3), "3.7.0": (1, 36, 2, 1)}
-"""By the version of etcd: the oldest k3s whose data it takes over."""
+_ETCD_BY_BRANCH = {
+    32: {(0, 0): (5, 16), (4, 1): (5, 21), (11, 2): (5, 26)},
+    33: {(0, 0): (5, 21), (7, 1): (5, 25), (7, 2): (5, 26), (11, 1): (6, 7), (13, 1): (6, 12)},
+    34: {(0, 0): (6, 4), (2, 1): (6, 5), (3, 1): (6, 6), (3, 2): (6, 7), (9, 1): (6, 12), (10, 1): (6, 14)},
+    35: {(0, 0): (6, 6), (0, 3): (6, 7), (6, 1): (6, 12), (7, 1): (6, 14)},
+    36: {(0, 0): (6, 7), (2, 1): (6, 12), (3, 1): (6, 14)},
+    37: {(0, 0): (7, 1)},
+}
+"""By k3s' minor version, and then by the patch and build from which its go.mod has it: the x and y of etcd 3.x.y."""
+
+_OLDEST_PREDECESSOR = {6: (5, 26), 7: (6, 11)}
+"""By the x of etcd 3.x: the oldest etcd whose members it may replace."""
 
 
 def etcd_of(version: str) -> str:
     """Return the data format of the etcd in a k3s version."""
-    minor = _numbers(version)[:2] or (1, 34)
-    if minor < (1, 34):
-        return "3.5.0"
-    return "3.6.0" if minor < (1, 37) else "3.7.0"
+    return f"3.{_etcd_in(version)[0]}.0"
 
 
 def check_etcd_step(before: str, *, is_restore: bool) -> None:
-    """Raise Fatal unless this k3s can use etcd data from the k3s version `before`. A restore takes any older data."""
-    old = etcd_of(before)
-    new = etcd_of(running_version())
-    if old == new or not (_numbers(before) and _numbers(running_version())):
+    """Raise Fatal unless this k3s can use etcd data from the k3s version `before`. A restore takes any older data.
+
+    After a skipped step, the real etcd fails only if the cluster has ever removed a member. The fake assumes so.
+    """
+    if not (_numbers(before) and _numbers(running_version())):
         return
-    if old > new or (not is_restore and _numbers(before) < _ETCD_STEPS[new]):
-        raise Fatal(f"failed to start etcd: etcd {new} cannot use the data of k3s {before}")
+    old = _etcd_in(before)
+    new = _etcd_in(running_version())[0]
+    if old[0] > new or (old[0] < new and not is_restore and old < _OLDEST_PREDECESSOR[new]):
+        raise Fatal(f"failed to start etcd: etcd 3.{new}.0 cannot use the data of k3s {before}")
+
+
+def _etcd_in(version: str) -> tuple[int, int]:
+    _, minor, *release = _numbers(version) or (1, 36, 3, 1)
+    if minor < min(_ETCD_BY_BRANCH):
+        return 5, 21  # 1.31 has ended with it
+    branch = _ETCD_BY_BRANCH[min(minor, max(_ETCD_BY_BRANCH))]
+    return branch[max(first for first in branch if first <= tuple(release))]
 
 
 def check_cgroups(options: Options, root: Path) -> None:

@@ -148,8 +148,8 @@ def resume(  # noqa: PLR0913 - one parameter for each option
 def undo(kind: str | None, api: str | None, **options: Any) -> None:
     """Take the machines back to what they had before a rollout, in turns.
 
-    After a new minor version of Kubernetes, this restores the last backup of the previous one. With an external
-    database, it asks you to restore your dump of that.
+    After a new minor version of Kubernetes or of etcd, this restores the last backup of the previous one. With an
+    external database, it asks you to restore your dump of that.
     """
     client = RolloutClient(ApiClient(api))
     order = _select(client, kind)[0]

@@ -12,10 +12,12 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_core import Upgrader, keep_old_names, load_engine
+from kairos_fleet.client.etcd_versions import etcd_versions
 from kairos_fleet.client.install_settings import releases_for
 from kairos_fleet.client.release_images import ImageNeeds, with_further_images
 from kairos_fleet.client.release_upload import (
     architectures_of,
+    describe_etcd_change,
     describe_release,
     get_release,
     open_source,
@@ -64,7 +66,8 @@ def kubernetes(
     machines = client.machines()
     upgrader = _upgrader_of([each for each in machines if each.is_master])
     releases = releases_for(client, upgrader, version, place)
-    version = _version_for(version, place, releases, client)
+    etcd = etcd_versions(client, upgrader.engine)
+    version = _version_for(version, place, releases, client, etcd)
     has_database = client.api.status().get("has_external_datastore") is True
     needs = ImageNeeds.read(client.api, machines)
     is_optional = is_implied and bool(needs.needing) and not needs.offline
@@ -94,7 +97,11 @@ def kubernetes(
             machines=machines,
             target=target.to_json(),
             previous=previous,
-            details=(*describe_release(machines, version, files, has_database=has_database), *needs.warnings(target)),
+            details=(
+                *describe_release(machines, version, files, has_database=has_database),
+                *describe_etcd_change(machines, version, etcd),
+                *needs.warnings(target),
+            ),
             drained=drained_for(version, machines),
             upload=lambda: upload_release(client.api, files),
             is_lasting=True,
@@ -104,7 +111,9 @@ def kubernetes(
         client.start(proposal, Options(**options))
 
 
-def _version_for(requested: str | None, place: str | None, releases: ReleaseChooser, client: RolloutClient) -> str:
+def _version_for(
+    requested: str | None, place: str | None, releases: ReleaseChooser, client: RolloutClient, etcd: Mapping[str, str]
+) -> str:
     """Return the requested release, if the cluster may change to it. Raises KairosError."""
     try:
         choice = releases.choose(requested)
@@ -125,7 +134,7 @@ def _version_for(requested: str | None, place: str | None, releases: ReleaseChoo
             f"{present}. {advice}"
         )
     options = f" --from {shlex.quote(place)}" if place else ""
-    if problems := cluster_problems(machines, version, options=options):
+    if problems := cluster_problems(machines, version, etcd, options=options):
         lines = "".join(f"\n  {each}" for each in problems[:5])
         raise FleetError(f"nothing was changed, because {version} does not fit this cluster:{lines}")
     return version

@@ -24,6 +24,7 @@ from kairos_fleet.definition.kubernetes_target import (
 )
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.engine.etcd_versions import is_etcd_downgrade
 from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.kept_downloads import download_directory
@@ -112,6 +113,18 @@ def describe_release(
         if has_database:
             undo = "Dump the external database first: no backup has its objects, and `kairos rollout undo` needs them."
         yield f"{drain}{undo}"
+
+
+def describe_etcd_change(machines: Sequence[Machine], version: str, etcd: Mapping[str, str]) -> Iterator[str]:
+    """Yield a line of the plan if a patch release is as hard to undo as a new minor version."""
+    patched = (
+        each.kubernetes for each in machines if each.is_master and minor_of(each.kubernetes) == minor_of(version)
+    )
+    if any(is_etcd_downgrade(etcd, version, each) for each in patched):
+        yield (
+            "This release has a new minor version of etcd. To undo it, `kairos rollout undo` restores a backup, which "
+            "loses later changes."
+        )
 
 
 def upload_release(api: ApiClient, files: Files) -> PeerId:

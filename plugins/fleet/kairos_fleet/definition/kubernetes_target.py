@@ -8,18 +8,21 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any
 
 from kairos_fleet.inventory.versions import MAX_KUBELET_LAG
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.engine.etcd_versions import etcd_step_problem, is_etcd_downgrade
 
 KIND = "kubernetes"
 
 MAX_FILES = 24
 """Files of a release for one CPU. An order must have room for those of two releases."""
 
+_NO_ETCD: Mapping[str, str] = MappingProxyType({})
 _ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv6l": "arm", "armv7l": "arm", "armv8l": "arm"}
 
 
@@ -94,24 +97,38 @@ def is_within_skew(version: str | None, master: str, *, is_master: bool) -> bool
     return own is not None and theirs is not None and 0 <= theirs - own <= (0 if is_master else MAX_KUBELET_LAG)
 
 
-def step_problem(installed: str, version: str, minor_upgrade_problem: str, *, options: str = "") -> str:
-    """Return why a master must not change from one minor version to another, or "". `options` end its advice."""
+def needs_restore(installed: str, version: str, etcd: Mapping[str, str]) -> bool:
+    """Return True if a master cannot go back to `version` with its data. `etcd` is as in `step_problem`."""
+    own = minor_of(installed)
+    wanted = minor_of(version)
+    return (own is not None and wanted is not None and wanted < own) or is_etcd_downgrade(etcd, installed, version)
+
+
+def step_problem(
+    installed: str, version: str, minor_upgrade_problem: str, etcd: Mapping[str, str] = _NO_ETCD, *, options: str = ""
+) -> str:
+    """Return why a master must not change from one version to another, or "". `options` end its advice.
+
+    `etcd` is the engine's `Upgrader.etcd_versions`, or empty if the master has another datastore.
+    """
     own = minor_of(installed)
     wanted = minor_of(version)
     if own is None or wanted is None:
         return "its version of Kubernetes is unknown. Wait until it is ready: kairos status"
-    if wanted < own:
+    if needs_restore(installed, version, etcd):
         return (
-            f"it has {installed}, and a master cannot go back to 1.{wanted} with its data. To restore the backup from "
+            f"it has {installed}, and a master cannot go back to {version} with its data. To restore the backup from "
             "before the upgrade, and lose all later changes: kairos rollout undo"
         )
     if wanted > own + 1:
         command = f"kairos upgrade kubernetes v1.{own + 1}{options}"
         return f"it has {installed}, and a master must not skip a minor version. First run: {command}"
-    return minor_upgrade_problem if wanted > own else ""
+    return etcd_step_problem(etcd, installed, version) or (minor_upgrade_problem if wanted > own else "")
 
 
-def cluster_problems(machines: Sequence[Machine], version: str, *, options: str = "") -> list[str]:
+def cluster_problems(
+    machines: Sequence[Machine], version: str, etcd: Mapping[str, str] = _NO_ETCD, *, options: str = ""
+) -> list[str]:
     """Return the reasons why a cluster must not be upgraded to a version; each starts with a machine's name."""
     problems = []
     wanted = minor_of(version) or 0
@@ -119,7 +136,7 @@ def cluster_problems(machines: Sequence[Machine], version: str, *, options: str 
         own = minor_of(each.kubernetes)
         problem = ""
         if each.is_master:
-            problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem, options=options)
+            problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem, etcd, options=options)
             if not problem and sort_key(each.kubernetes) > sort_key(version):
                 problem = f"it has the newer {each.kubernetes}. To undo the last patch upgrade: kairos rollout undo"
         elif own is not None and wanted - own > MAX_KUBELET_LAG:

@@ -181,6 +181,7 @@ class Inventory:
         if upgrader and upgrader.is_from_os_image():
             entry["from_os_image"] = True
         with suppress(KairosError, OSError):
+            entry["has_etcd"] = upgrader is not None and upgrader.has_etcd()
             entry["has_copied_images"] = upgrader is not None and upgrader.has_copied_images()
             if upgrader and (scope := upgrader.mirror_scope()):
                 entry["mirror"] = str(scope)
@@ -208,6 +209,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         expected_kubernetes=clean(entry.get("expected_kubernetes"), 40),
         is_from_os_image=entry.get("from_os_image") is True,
         has_copied_images=copied if isinstance(copied := entry.get("has_copied_images"), bool) else None,
+        has_etcd=etcd if isinstance(etcd := entry.get("has_etcd"), bool) else None,
         mirror=clean(entry.get("mirror"), 16),
         needs_reboot=needs_reboot,
         plugins=_plugin_names(entry.get("plugins")),

@@ -48,6 +48,7 @@ class Machine:
     expected_kubernetes: str = field(default="", kw_only=True)
     is_from_os_image: bool = field(default=False, kw_only=True)
     has_copied_images: bool | None = field(default=None, kw_only=True)  # older agents do not report it
+    has_etcd: bool | None = field(default=None, kw_only=True)  # nor this
     mirror: str = field(default="", kw_only=True)  # a `MirrorScope`
     needs_reboot: bool = field(default=False, kw_only=True)
     plugins: tuple[str, ...] = field(default=(), kw_only=True)

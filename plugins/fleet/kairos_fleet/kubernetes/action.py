@@ -36,6 +36,7 @@ from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.engine.etcd_versions import etcd_step_problem, is_etcd_downgrade
 from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
@@ -78,9 +79,10 @@ class KubernetesUpgrade(Action):
         installed = await upgrader.installed()
         if installed and self._is_unasked_downgrade(installed, target):
             return Need.NOTHING
-        problem = installed and step_problem(installed, target.version, upgrader.minor_upgrade_problem(installed))
-        if problem and self._is_master():
-            raise FleetError(problem)
+        if installed and self._is_master():
+            minor_problem = upgrader.minor_upgrade_problem(installed)
+            if problem := step_problem(installed, target.version, minor_problem, _etcd_versions(upgrader)):
+                raise FleetError(problem)
         has_new_images = False
         if installed == target.version:
             await self._keep_files(order, target)
@@ -109,7 +111,9 @@ class KubernetesUpgrade(Action):
         before = self._version_before(order)
         if before in ("", target.version):
             raise FleetError("the machine has no earlier version of Kubernetes to return to")
-        if self._is_master() and minor_of(before) != minor_of(target.version):
+        is_minor = minor_of(before) != minor_of(target.version)
+        etcd = _etcd_versions(self._upgrader(target))
+        if self._is_master() and (is_minor or is_etcd_downgrade(etcd, target.version, before)):
             raise FleetError(
                 f"cannot downgrade a master to {before}. To restore the backup from before, and lose later "
                 "changes: kairos rollout undo"
@@ -226,10 +230,18 @@ class KubernetesUpgrade(Action):
             return
         if minor_of(installed) is None and not target.files:
             return  # a build of the user's own
-        if not is_within_skew(installed, target.version, is_master=self._is_master()):
+        fits = is_within_skew(installed, target.version, is_master=self._is_master())
+        if not fits or self._has_unfit_etcd(upgrader, installed or "", target.version):
             observer.refused_version = installed or ""
             raise FleetError(problem)
         logger.warning("starting with the installed version of Kubernetes: %s", problem)
+
+    def _has_unfit_etcd(self, upgrader: Upgrader, installed: str, version: str) -> bool:
+        """Return True if this machine is about to join the masters' etcd, with a version that must not do so."""
+        cluster = self._host.cluster
+        if cluster is None or cluster.has_external_datastore or len(cluster.masters) < 2 or upgrader.has_etcd():
+            return False
+        return self._is_master() and bool(etcd_step_problem(upgrader.etcd_versions, version, installed))
 
     async def install_for_restore(self, order: Order, *, is_staged: bool) -> None:
         """Install the version that a restore has ordered, before its data is opened. Raises KairosError.
@@ -375,6 +387,10 @@ class KubernetesUpgrade(Action):
             saved, _, version = read_intact(self._file).decode().partition(" ")
             return version if saved == order.id else ""
         return ""
+
+
+def _etcd_versions(upgrader: Upgrader) -> Mapping[str, str]:
+    return upgrader.etcd_versions if upgrader.has_etcd() else {}
 
 
 def _digests(target: Mapping[str, Any]) -> list[str]:

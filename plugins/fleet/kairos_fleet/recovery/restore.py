@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -18,8 +19,9 @@ from kairos_core import ControlError, Snapshot
 from kairos_fleet.apply.layers import Layer
 from kairos_fleet.backup.record import Record
 from kairos_fleet.client.backups import BackupClient
+from kairos_fleet.client.etcd_versions import etcd_versions
 from kairos_fleet.client.rollouts import Options, RolloutClient
-from kairos_fleet.definition.kubernetes_target import KIND, minor_of
+from kairos_fleet.definition.kubernetes_target import KIND, minor_of, needs_restore
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery import database
 from kairos_fleet.recovery.choices import AbsentMasters, Cluster, Machine, absent_masters, choose_target, lost_masters
@@ -78,19 +80,22 @@ class Choice:
 def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bool:
     """Undo a rollout if that takes a restore, and return True. Raises KairosError.
 
-    That is so after an upgrade to a new minor version, because a master cannot go back with its data.
+    That is so after a new minor version of Kubernetes or of etcd, because a master cannot go back with its data.
     """
     minor = minor_of(order.target["version"]) if order.kind == KIND else None
-    if minor is None or (order.previous and (minor_of(order.previous["version"]) or 0) >= minor):
+    if minor is None:
         return False
-    masters = [each for each in client.machines() if each.is_master]
-    if all(each.is_ready and (minor_of(each.kubernetes) or minor) < minor for each in masters):
+    is_earlier = partial(needs_restore, order.target["version"], etcd=etcd_versions(client, order.target["engine"]))
+    previous = order.previous["version"] if order.previous else f"v1.{minor - 1}.0"
+    if not is_earlier(previous):
+        return False
+    if all(each.is_ready and is_earlier(each.kubernetes) for each in client.machines() if each.is_master):
         return False  # no master has changed
     uid = client.definition.get("uid")
     held = (each.record for each in BackupClient(client.api).listing() if each.copies)
     records = [each for each in held if uid in (None, "", each.snapshot.cluster_uid)]
     for record in records:
-        if minor_of(record.snapshot.version) == minor - 1:
+        if is_earlier(record.snapshot.version) and minor_of(record.snapshot.version) == minor_of(previous):
             version = record.snapshot.version if record.snapshot.is_external else ""
             restore_cluster(client.api, Choice(backup=record.id, needs_version=True, version=version), options)
             return True
@@ -103,9 +108,10 @@ def undo_by_restore(client: RolloutClient, order: Order, options: Options) -> bo
             f"the rollout '{order.title}' cannot be undone yet. That takes your dump of the external database, and a "
             "backup with the cluster's keys. To take that backup: kairos backup create"
         )
+    needed = previous if minor_of(previous) == minor else f"1.{minor - 1}"
     raise FleetError(
         f"the rollout '{order.title}' cannot be undone, because no online machine has a backup from Kubernetes "
-        f"1.{minor - 1}. If you have downloaded one, run: kairos restore FILE"
+        f"{needed}. If you have downloaded one, run: kairos restore FILE"
     )
 
 
