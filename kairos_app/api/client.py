@@ -8,13 +8,14 @@ import select
 import socket
 import sys
 import time
-from collections.abc import Generator, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from contextvars import ContextVar
+from dataclasses import dataclass
 from enum import Enum, auto
 from http.client import HTTPConnection, HTTPException, HTTPResponse
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 from urllib.parse import quote, urlencode
 
 from kairos_app.api.agent_address import (
@@ -43,7 +44,16 @@ from kairos_core.system import IS_LINUX
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["ApiClient", "Contact", "NoAnswerError", "NotFoundError", "waiting_for"]
+__all__ = [
+    "ApiClient",
+    "Contact",
+    "InterruptionError",
+    "NoAnswerError",
+    "NotFoundError",
+    "retry_read",
+    "waiting_for",
+    "without_retries",
+]
 
 TOKEN_FILE = "/run/kairos/api.token"  # noqa: S105 - a path
 
@@ -55,6 +65,12 @@ ANSWER_TIMEOUT = 10.0
 
 SAVE_TIMEOUT = 30.0
 """Seconds to wait for the response to a write: the agent responds when the entry is saved."""
+
+RETRY_TIME = 120.0
+"""Seconds for which one read is repeated. A higher value delays the error if the agent or the master stays away."""
+
+RETRY_PAUSE = 2.0
+"""Seconds between two attempts."""
 
 SLOW_ANSWER = 3.0
 """Seconds without a response after which a command on a terminal says that it is waiting."""
@@ -91,7 +107,14 @@ class Contact(Enum):
     """No machine answers the bridge, so what it knows may be outdated."""
 
 
+@dataclass(slots=True)
+class _Command:
+    has_had_answer: bool = False
+
+
+_COMMAND: ContextVar[_Command | None] = ContextVar("command", default=None)
 _AWAITED = ContextVar("awaited", default="an answer")
+_T = TypeVar("_T")
 
 
 class AgentError(ControlError):
@@ -102,12 +125,20 @@ class AgentError(ControlError):
         self.remedy = remedy
 
 
-class NoAnswerError(ControlError):
+class InterruptionError(ControlError):
+    """An agent or a master is slow, or has gone away, so the same request may succeed later."""
+
+
+class NoAnswerError(InterruptionError):
     """The agent has received a request, and may have carried it out, but has not responded."""
 
 
 class HungAgentError(AgentError, NoAnswerError):
     """The agent accepted a request but did not respond."""
+
+
+class StoppedAgentError(AgentError, InterruptionError):
+    """The agent has answered this client before, and now accepts no connection. It may be restarting."""
 
 
 class LeftError(AgentError):
@@ -157,19 +188,23 @@ class ApiClient:
     sends $KAIROS_API_TOKEN, or the local agent's token. A failed request raises ControlError, which `kairos` prints.
     Unless the endpoint is named, a server of another user than root is skipped.
 
+    In a command that has had an answer, a GET is repeated while the agent is slow or restarts; see `retry_read`.
+
     On a machine that has a cluster's file and no agent, the client starts the bridge of the selected cluster.
     """
 
     def __init__(self, api: str | None = None, environment: Mapping[str, str] | None = None) -> None:
         """`api` is the value of --api, if given; `environment` replaces os.environ. Raises ConfigError.
 
-        A client with its own `environment` never starts a bridge.
+        A client with its own `environment` never starts a bridge, and repeats no request.
         """
         self._environment = os.environ if environment is None else environment
         self._endpoints = find_endpoints(api, self._environment)
         self._denied: PermissionError | None = None
         self._event_sockets: set[socket.socket] = set()
         self._is_closed = False
+        self._has_had_answer = False
+        self._may_retry = environment is None
         self._contact: Contact | None = None
         self._contact_until = float("-inf")
         self._reported_waits: set[str] = set()
@@ -231,7 +266,7 @@ class ApiClient:
 
     def download(self, *segments: str) -> Generator[bytes, None, None]:
         """Send a GET request, and yield the response in pieces; the caller checks its length. Raises ControlError."""
-        connection, endpoint = self._open(ANSWER_TIMEOUT)
+        connection, endpoint = self._open(RETRY_TIME)  # the pieces cannot be repeated, so it waits as long instead
         with closing(connection):
             try:
                 response = self._send(connection, endpoint, "GET", _path(segments))
@@ -284,6 +319,11 @@ class ApiClient:
     ) -> tuple[bytes, Endpoint]:
         path = _path(segments) + query
         timeout = timeout or (ANSWER_TIMEOUT if method == "GET" else SAVE_TIMEOUT)
+        if method == "GET" and self._may_retry:
+            return retry_read(self._request_once, method, path, body, timeout)
+        return self._request_once(method, path, body, timeout)
+
+    def _request_once(self, method: str, path: str, body: bytes | None, timeout: float) -> tuple[bytes, Endpoint]:
         connection, endpoint = self._open(timeout)
         with closing(connection):
             try:
@@ -356,11 +396,12 @@ class ApiClient:
             raise left_error(Path(LEFT_MARK))
         if self._is_default and is_unconfigured():
             raise _no_cluster_error(failures)
+        failure = StoppedAgentError if self._has_had_answer else AgentError
         if self._uses_bridge or (self._is_default and not IS_LINUX):
             message = "no agent answers: this machine reaches the cluster through a bridge, and none is running."
-            raise AgentError(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")
+            raise failure(f"{message} Start it, and leave it running: kairos bridge", "kairos bridge")
         advice = "Is `kairos start` or `kairos bridge` running here? Set its endpoint with --api or $KAIROS_API."
-        raise AgentError(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
+        raise failure(f"no agent answers at {' or '.join(failures)}. {advice}", "kairos start")
 
     def _send(
         self, connection: HTTPConnection, endpoint: Endpoint, method: str, path: str, body: bytes | None = None
@@ -372,6 +413,9 @@ class ApiClient:
         if subject and subject not in self._reported_waits and sys.stderr.isatty():
             self._report_slow_answer(connection.sock, subject)
         response = connection.getresponse()
+        self._has_had_answer = True
+        if command := _COMMAND.get():
+            command.has_had_answer = True
         if (warning := response.getheader(WARNING_HEADER)) and (notice := ClusterNotice.current()):
             notice.warn(warning)
         self._expect_success(response, endpoint)
@@ -410,9 +454,12 @@ class ApiClient:
         if response.status == 401 and self._denied:  # the client used TCP only because the socket is root's
             message = f"this command needs the socket {self._denied.filename}, which this user may not open."
             raise ControlError(message) from self._denied
-        raise (NotFoundError if response.status == 404 else ControlError)(
-            " ".join(part if part.endswith("?") else f"{part}." for part in parts)
-        )
+        message = " ".join(part if part.endswith("?") else f"{part}." for part in parts)
+        if response.status == 404:
+            raise NotFoundError(message)
+        if response.status == 503 and error.get("code") in ("busy", "no_answer"):
+            raise InterruptionError(message)
+        raise ControlError(message)
 
 
 @contextmanager
@@ -426,6 +473,46 @@ def waiting_for(subject: str) -> Iterator[None]:
         yield
     finally:
         _AWAITED.reset(token)
+
+
+def retry_read(request: Callable[..., _T], *arguments: object) -> _T:
+    """Call `request(*arguments)`, and repeat it for up to RETRY_TIME while it raises InterruptionError.
+
+    `ApiClient` does this for each GET. Use it for a POST that only reads, or that asks again for the same operation.
+    Nothing is repeated until an agent has answered the command once, so a hung agent is reported at once.
+    """
+    deadline = time.monotonic() + RETRY_TIME
+    has_reported = False
+    while True:
+        try:
+            return request(*arguments)
+        except InterruptionError:
+            command = _COMMAND.get()
+            if command is None or not command.has_had_answer or time.monotonic() >= deadline:
+                raise
+        if not has_reported:
+            has_reported = True
+            sys.stderr.write(f"The agent or a master does not answer. Trying again for up to {RETRY_TIME:.0f} s.\n")
+        time.sleep(RETRY_PAUSE)
+
+
+def with_retries() -> AbstractContextManager[None]:
+    """Mark the block as one command. Outside of a command, each request has one attempt."""
+    return _running(_Command())
+
+
+def without_retries() -> AbstractContextManager[None]:
+    """Give each request in the block one attempt, because the caller expects failures, or can do without the answer."""
+    return _running(None)
+
+
+@contextmanager
+def _running(command: _Command | None) -> Iterator[None]:
+    token = _COMMAND.set(command)
+    try:
+        yield
+    finally:
+        _COMMAND.reset(token)
 
 
 def _json(body: bytes, endpoint: Endpoint) -> Any:

@@ -29,6 +29,7 @@ from kairos_sdk.kubernetes.drain_obstacles import (
     grace_period,
     is_drained,
 )
+from kairos_sdk.kubernetes.retrying import RetryingClient
 from kairos_sdk.kubernetes.tables import key_of
 
 START_TIMEOUT = 300.0
@@ -53,7 +54,7 @@ class Drain:
         self._grace_period = 0
         try:
             if self._nodes:
-                asyncio.run(self._read(self._connect()))
+                asyncio.run(self._read(KubernetesClient(fetch_kubeconfig(client), "kairos")))
         except KairosError as error:
             self._is_known = False
             if ignore_budgets:
@@ -91,7 +92,7 @@ class Drain:
         advice = "The removal is still requested. Run this command again"
         progress = Progress(timeout)
         try:
-            kubernetes = self._connect()
+            kubernetes = RetryingClient(fetch_kubeconfig(self._client), "kairos")
             while waiting := ", ".join(asyncio.run(self._delete_protected(kubernetes))):
                 if progress.is_over:
                     raise ControlError(f"no master has begun to drain {waiting}")
@@ -99,9 +100,6 @@ class Drain:
                 progress.pause(1.0)
         except KairosError as error:
             raise ControlError(f"cannot delete the pods that have a disruption budget: {error}. {advice}") from None
-
-    def _connect(self) -> KubernetesClient:
-        return KubernetesClient(fetch_kubeconfig(self._client), "kairos")
 
     def _running(self) -> list[Object]:
         """Return the pods that a drain waits for."""

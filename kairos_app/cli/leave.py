@@ -8,7 +8,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.api.client import ApiClient, HungAgentError
+from kairos_app.api.client import ApiClient, HungAgentError, without_retries
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.options import api_option, json_option, state_option
@@ -110,7 +110,8 @@ def wait_until_left(client: ApiClient, progress: Progress) -> None:
     peer = ""
     while True:
         try:
-            status = client.status()
+            with without_retries():
+                status = client.status()
         except HungAgentError:
             if progress.is_over:
                 raise

@@ -74,12 +74,14 @@ def cluster_option(f: _F) -> _F:
     )(f)
 
 
-def _prepare_notice(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
+def _prepare_requests(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
+    from kairos_app.api.client import with_retries
     from kairos_app.api.clusters import ClusterNotice
 
     notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
     if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts
         context.parent.with_resource(notice.as_current())
+        context.parent.with_resource(with_retries())
     return api
 
 
@@ -88,7 +90,7 @@ def api_option(f: _F) -> _F:
     return click.option(
         "--api",
         metavar="ENDPOINT",
-        callback=_prepare_notice,
+        callback=_prepare_requests,
         help="Where the agent listens: unix:///PATH or http://HOST:PORT. "
         "Default: $KAIROS_API or $EDGEVPN_API, else /run/kairos/api.sock, else 127.0.0.1:8080.",
     )(cluster_option(f))

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, without_retries
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_apps.report import Report, State
 from kairos_core import ControlError
@@ -112,7 +112,8 @@ def _time_of(volume: Mapping[str, Any]) -> int:
 
 def _get_volumes(client: ApiClient) -> Volumes | None:
     try:
-        listing = json.loads(client.text("volumes", query={"cached": "1"}))
+        with without_retries():
+            listing = json.loads(client.text("volumes", query={"cached": "1"}))
     except ControlError:  # the plugin is not installed, or no master answers it
         return None
     return {str(each.get("claim")): each for each in listing["volumes"]}

@@ -11,8 +11,8 @@ from starlette.background import BackgroundTask
 from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
-from kairos_core import ControlError, PeerId, ProtocolError
-from kairos_sdk.errors import OutageError
+from kairos_core import PeerId, ProtocolError
+from kairos_sdk.errors import OperationError, OutageError, UnknownServiceError
 from kairos_volumes.job import parts_of
 from kairos_volumes.settings import NAME
 
@@ -42,7 +42,11 @@ async def _volumes(call: Call) -> Response:
         async with asyncio.timeout(MASTER_TIME):
             listing = await ask_master(parts, **query)
     except TimeoutError:
-        raise ControlError("no master has listed the volumes in time. See: kairos status") from None
+        raise Refusal(503, "no_answer", "no master has listed the volumes in time. See: kairos status") from None
+    except OperationError as error:
+        if error.__cause__ is None or isinstance(error.__cause__, UnknownServiceError):  # no master was able to try
+            raise
+        raise Refusal(503, "no_answer", call.control.insert_names(str(error))) from None
     members = {"", *(str(each.peer) for each in parts.host.cluster_members())}
     for volume in listing["volumes"]:  # the master may not know yet that a machine is gone
         if volume.get("is_shared") and volume["unsupported"]:  # several nodes use it
@@ -69,7 +73,7 @@ async def _ask_node(call: Call, subject: str) -> Response:
         async with asyncio.timeout(PROGRESS_TIME):
             return json_response(await parts_of(call.control.job(NAME)).ask(peer, request))
     except TimeoutError:
-        raise ControlError("the node has not answered in time. See: kairos status") from None
+        raise Refusal(503, "no_answer", "the node has not answered in time. See: kairos status") from None
 
 
 async def _backups(call: Call) -> Response:

@@ -13,7 +13,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kairos_app.api.client import ApiClient, waiting_for
+from kairos_app.api.client import ApiClient, retry_read, waiting_for
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, Identity, PeerId, ProtocolError, Snapshot, unseal
@@ -208,7 +208,7 @@ class BackupClient:
         watch = watch_downloads(self._client)
         while True:
             with waiting_for(""):
-                answer = self._client.post(body, *segments)
+                answer = retry_read(self._client.post, body, *segments)
             if answer["done"]:
                 return answer["result"]
             if self._limit.is_over:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from kairos_app.api.client import retry_read
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_fleet.client.transfers import watch_downloads
@@ -16,7 +17,7 @@ def run_task(signer: Signer, peer: str, **task: object) -> bool:
     request = {"peer": peer, "text": text, "signature": signer.key.sign(task_to_sign(peer, text)).hex()}
     watch = watch_downloads(signer.client, peer)
     progress = Progress()
-    while not (answer := signer.client.post(request, "fleet", "rebuild-tasks")).get("done"):
+    while not (answer := retry_read(signer.client.post, request, "fleet", "rebuild-tasks")).get("done"):
         if download := watch.describe():  # no pause, because the machine waits some seconds before it answers
             progress.report(f"  {download}")
     return answer.get("result") is True

@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, retry_read
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.output import print_json, printable
 from kairos_app.cli.progress import Progress, Reminder, confirm, yes_option
@@ -333,7 +333,7 @@ class RolloutClient:
         """Return the lines of a plan that say what draining these machines deletes, and what can block it."""
         body = {"operation": secrets.token_hex(8), "peers": [str(each.peer) for each in machines[: MAX_MACHINES + 1]]}
         with suppress(KairosError):  # an older agent does not have the route
-            while not (answer := self.api.post(body, "rollouts", "drain-plan"))["done"]:
+            while not (answer := retry_read(self.api.post, body, "rollouts", "drain-plan"))["done"]:
                 self._remind("waiting for a master to list the pods")
             return list(answer["result"])
         return [general_warning(), UNKNOWN_BUDGETS]

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from kairos_app.api.client import retry_read
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
 from kairos_core import PeerId
@@ -71,7 +72,7 @@ def fetch_layers(signer: Signer, target: Mapping[str, Any]) -> list[SealedLayer]
     blob = blob_of(target)
     if blob is None:
         return []
-    while not (answer := signer.client.post({"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
+    while not (answer := retry_read(signer.client.post, {"size": blob.size}, "blobs", blob.digest, "fetch"))["done"]:
         pass  # the agent waits some seconds before it answers
     content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
     if hashlib.sha256(content).hexdigest() != blob.digest:

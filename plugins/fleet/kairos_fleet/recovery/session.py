@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client import ApiClient, NotFoundError, retry_read
 from kairos_app.cli.progress import Reminder, time_for_starts
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, KairosError, PeerId, Snapshot, seal_for
@@ -129,7 +129,7 @@ class Session:
 
     def check(self, **change: Any) -> None:
         """Raise ControlError if the agent would refuse this change, for example because a node is too old."""
-        self.client.post({"after": self._generation, "dry_run": True, **change}, "cluster", "continue")
+        retry_read(self.client.post, {"after": self._generation, "dry_run": True, **change}, "cluster", "continue")
 
     def order(self, **change: Any) -> None:
         """Begin a new cluster generation with this change of masters, and wait until the local agent has adopted it."""

@@ -14,6 +14,7 @@ from kairos_images.records import OWNER, QUERIES, Inventory, Record
 from kairos_images.uses import Users
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.retrying import RetryingClient
 from kairos_sdk.kubernetes.tables import Table
 
 GRACE = 600.0
@@ -38,7 +39,7 @@ def find_users(tags: Tags) -> dict[str, Users]:
 
 def connect(api: ApiClient) -> KubernetesClient:
     """Return the administrator's client for Kubernetes. Raises KairosError."""
-    return KubernetesClient(fetch_kubeconfig(api, wait=KUBECONFIG_TIME), OWNER)
+    return RetryingClient(fetch_kubeconfig(api, wait=KUBECONFIG_TIME), OWNER)
 
 
 def expired(tags: Tags) -> list[Image]:

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import click
 
-from kairos_app.api.client import NoAnswerError, NotFoundError
+from kairos_app.api.client import NoAnswerError, NotFoundError, without_retries
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, KairosError, keep_old_names
@@ -165,7 +165,8 @@ def _wait_for_volumes(client: VolumeClient, command: str) -> Sequence[Document] 
     progress = Progress(JOIN_TIME)
     while True:
         try:
-            return list(client.listing()["volumes"])
+            with without_retries():
+                return list(client.listing()["volumes"])
         except NotFoundError:
             return None
         except ControlError as error:
@@ -180,7 +181,8 @@ def _wait_for_volumes(client: VolumeClient, command: str) -> Sequence[Document] 
 
 def _volumes(client: VolumeClient) -> Sequence[Document]:
     try:
-        volumes: Sequence[Document] = client.listing()["volumes"]
+        with without_retries():
+            volumes: Sequence[Document] = client.listing()["volumes"]
         if any(each["progress"] for each in volumes):  # a restore that waits for the lost machine ends now
             time.sleep(2)
             volumes = client.listing()["volumes"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 
+from kairos_app.api.client import without_retries
 from kairos_sdk.transfers.retry import MAX_OUTAGE, StallTimer
 from kairos_sdk.transfers.watch import TransferState, TransferWatch
 from kairos_volumes.catalog.backups import Document
@@ -43,4 +44,5 @@ class BackupWatch:
         if not self._volume["is_online"]:
             return TransferState(is_waiting=True).to_json()
         query = {"peer": owner_of(self._volume), "uid": self._volume["uid"]}
-        return dict(json.loads(self._client.api.text("volume-progress", query=query)))
+        with without_retries():
+            return dict(json.loads(self._client.api.text("volume-progress", query=query)))

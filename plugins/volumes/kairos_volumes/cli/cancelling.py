@@ -10,6 +10,7 @@ from functools import partial
 
 import click
 
+from kairos_app.api.client import without_retries
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import no_wait_option, timeout_option
@@ -97,7 +98,8 @@ def _last_order(client: VolumeClient, claim: str) -> Restore | None:
 def _volume(client: VolumeClient, claim: str) -> Document | None:
     """Return the master's description of a claim, or None if no master answers."""
     try:
-        volumes = client.listing(claim, is_fresh=False)["volumes"]
+        with without_retries():
+            volumes = client.listing(claim, is_fresh=False)["volumes"]
     except ControlError:
         return None
     if not volumes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient
+from kairos_app.api.client import ApiClient, InterruptionError, retry_read, without_retries
 from kairos_app.api.status import ActivityDocument, StatusDocument
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.output import printable
@@ -107,6 +107,7 @@ class VolumeClient:
     def __init__(self, api: str | None, *, lost: Collection[str] = ()) -> None:
         self.api = ApiClient(api)
         self._lost = lost
+        self._has_listed = False
         self.silent: list[str] = []
         """The online machines that have not listed all their backups, in any call of `backups`."""
         self.offline: list[str] = []
@@ -135,10 +136,20 @@ class VolumeClient:
     def listing(self, claim: str = "", *, is_fresh: bool = True) -> Document:
         """Return the master's list of volumes, or of one claim's volume together with the usable nodes."""
         query = {"claim": claim} | ({} if is_fresh else {"cached": "1"})
-        listing = dict(json.loads(self.api.text("volumes", query=query)))
+        listing = dict(json.loads(retry_read(self._request_listing, query)))
         for volume in (*listing["volumes"], *listing.get("group", ())) if self._lost else ():
             self._strand_if_lost(volume)
         return listing
+
+    def _request_listing(self, query: Mapping[str, str]) -> str:
+        try:
+            text = self.api.text("volumes", query=query)
+        except ControlError as error:
+            if self._has_listed and type(error) is ControlError:  # the master that has answered is offline now
+                raise InterruptionError(str(error)) from None
+            raise
+        self._has_listed = True
+        return text
 
     def _strand_if_lost(self, volume: dict[str, Any]) -> None:
         """Describe a volume as a master does once it counts the lost machines as removed, some seconds later."""
@@ -183,14 +194,15 @@ class VolumeClient:
     def pods(self, claim: str) -> Document:
         """Return the state of the pods that use a claim, or another claim of its group."""
         try:
-            listing = json.loads(self.api.text("volumes", query={"claim": claim, "cached": "1", "pods": "1"}))
+            with without_retries():
+                listing = json.loads(self.api.text("volumes", query={"claim": claim, "cached": "1", "pods": "1"}))
         except ControlError as error:
             return {"reason": str(error)}
         return dict(listing.get("pods") or {})
 
     def backups(self, claim: str = "") -> list[Backup]:
         """Return the backups of a claim, or the latest ones of all claims. The newest comes first."""
-        found = self.api.post({"claim": claim, "detailed": True}, "volume-backups")
+        found = retry_read(self.api.post, {"claim": claim, "detailed": True}, "volume-backups")
         if isinstance(found, dict):  # an agent of 0.3.0 returns only the list
             self._warn_of(found["silent"])
             self.offline = found["offline"]
@@ -240,7 +252,8 @@ class VolumeClient:
         began = time.monotonic()
         while not progress.is_over:
             try:
-                volumes = self.listing(claim, is_fresh=False)["volumes"]
+                with without_retries():
+                    volumes = self.listing(claim, is_fresh=False)["volumes"]
             except ControlError as error:
                 progress.report(f"{claim}: {error}")
             else:

@@ -12,6 +12,7 @@ from dataclasses import replace
 
 import click
 
+from kairos_app.api.client import without_retries
 from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress, ask
 from kairos_core import ControlError, PeerId, seal_for
@@ -142,7 +143,7 @@ def _order(client: VolumeClient, plan: Plan, item: Item, name: str, names: Seque
 def _present_place(client: VolumeClient, planned: Document) -> Place:
     """Ask again where a volume is. Another order may have ended during a question, or during a move's first backup."""
     volume = planned
-    with suppress(ControlError):  # the order also reaches a master that is away
+    with suppress(ControlError), without_retries():  # the order also reaches a master that is away
         listed = client.listing(planned["claim"], is_fresh=False)["volumes"]
         volume = next((each for each in listed if each["uid"] == planned["uid"]), planned)
     if "place" not in volume:  # the master has version 0.3.0

@@ -6,6 +6,7 @@ import hashlib
 import time
 from collections.abc import Iterable, Iterator
 
+from kairos_app.api.client import retry_read
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.blobs.store import Blob
@@ -59,7 +60,7 @@ def _fetch(client: VolumeClient, backup: Backup, blob: Blob, progress: FilesProg
     timer = StallTimer()
     request = {"sources": list(backup.holders), "waits": not client.unreachable >= backup.holders.keys()}
     received = 0
-    while not (reply := client.api.post(request, *route_of(blob)))["done"]:
+    while not (reply := retry_read(client.api.post, request, *route_of(blob)))["done"]:
         if "received" not in reply:  # from an agent of 0.5.0
             continue
         progress.report(reply["received"], is_waiting=reply["received"] == received)

@@ -9,7 +9,7 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
+from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError, retry_read
 from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
@@ -62,7 +62,9 @@ def _plan(client: ApiClient, loss: Loss) -> Document | None:
     try:
         if loss.will_save:
             return _ask(client, loss.peer, Progress(PLAN_TIME), is_trial=True)
-        return dict(client.post({"peer": loss.peer, "is_trial": True, "is_given_up": True}, "volume-handover"))
+        return dict(
+            retry_read(client.post, {"peer": loss.peer, "is_trial": True, "is_given_up": True}, "volume-handover")
+        )
     except NotFoundError:  # the agent lacks the plugin, or is older
         return None
     except ControlError as error:
@@ -108,7 +110,7 @@ def _ask(client: ApiClient, peer: str, progress: Progress, *, is_trial: bool) ->
     request = {"peer": peer, "is_trial": is_trial, "id": secrets.token_hex(4)}
     counted: Document = {"state": "working"}
     while True:
-        answer: dict[str, Any] = client.post(request, "volume-handover")
+        answer: dict[str, Any] = retry_read(client.post, request, "volume-handover")
         if answer["state"] != "working":
             counted = answer
             copying = [each["claim"] for each in answer.get("claims", ()) if each["copying"]]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import click
 
+from kairos_app.api.client import without_retries
 from kairos_app.cli.output import print_line, printable
 from kairos_core import KairosError
 from kairos_core.interfaces.loss import Loss
@@ -15,7 +16,9 @@ from kairos_volumes.cli.client import VolumeClient
 
 def describe_last_backups(loss: Loss) -> None:
     """Print which volumes `take_last_backups` backs up."""
-    if loss.will_save and (volumes := _volumes_on(VolumeClient(loss.api), loss.peer)):
+    with without_retries():
+        volumes = _volumes_on(VolumeClient(loss.api), loss.peer) if loss.will_save else []
+    if volumes:
         print_line(f"Its volumes are backed up first: {', '.join(each['claim'] for each in volumes)}")
 
 

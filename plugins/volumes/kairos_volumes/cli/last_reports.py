@@ -9,6 +9,7 @@ from contextlib import suppress
 
 import click
 
+from kairos_app.api.client import without_retries
 from kairos_core import ControlError
 from kairos_core.interfaces.loss import Loss
 from kairos_volumes.catalog.backups import Backup, Document
@@ -18,7 +19,7 @@ from kairos_volumes.cli.client import VolumeClient
 
 def remember_last_reports(loss: Loss) -> None:
     """Keep the time of the newest backup of each of the machine's volumes, until the running command ends."""
-    with suppress(ControlError):  # the restore at the end of the command reports it
+    with suppress(ControlError), without_retries():  # the restore at the end of the command reports it
         for volume in VolumeClient(loss.api).listing(is_fresh=False)["volumes"]:
             if owner_of(volume) == loss.peer and volume["report"]:
                 _times()[volume["uid"]] = volume["report"]["time"]

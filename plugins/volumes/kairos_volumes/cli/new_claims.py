@@ -9,6 +9,7 @@ from kairos_app.cli.progress import Progress
 from kairos_core import ControlError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.placement import placement_of
+from kairos_sdk.kubernetes.retrying import RetryingClient
 from kairos_volumes.cli.client import VolumeClient
 from kairos_volumes.cluster.provisioned_claims import SELECTED_NODE
 
@@ -21,7 +22,7 @@ _CLAIM = "PersistentVolumeClaim"
 def provide_claim(client: VolumeClient, claim: str, node: str | None, size: int) -> None:
     """Create a claim of the default class unless it exists, and wait for its volume on a node. Raises KairosError."""
     namespace, _, name = claim.partition("/")
-    api = KubernetesClient(fetch_kubeconfig(client.api), "kairos-volumes")
+    api = RetryingClient(fetch_kubeconfig(client.api), "kairos-volumes")
     asyncio.run(_request_volume(api, claim, node, size))
     progress = Progress(PATIENCE)
     while not any(each["machines"] or each["unsupported"] for each in client.listing(claim, is_fresh=False)["volumes"]):

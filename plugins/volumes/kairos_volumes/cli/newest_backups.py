@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
+from kairos_app.api.client import without_retries
 from kairos_app.cli.output import print_line
 from kairos_core import ControlError
 from kairos_core.interfaces.loss import Loss
@@ -14,7 +15,7 @@ from kairos_volumes.cli.client import VolumeClient
 def name_newest_backups(loss: Loss) -> None:
     """Print the newest backup of each volume that is on the machine."""
     client = VolumeClient(loss.api)
-    with suppress(ControlError):  # the restore at the end of the command reports it
+    with suppress(ControlError), without_retries():  # the restore at the end of the command reports it
         listed = client.listing(is_fresh=False)["volumes"]
         volumes = [each for each in listed if each["machines"].partition(",")[0] == loss.peer]
         if not volumes:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kairos_app.api.client import NotFoundError
+from kairos_app.api.client import NotFoundError, without_retries
 from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.catalog.origins import Origins
@@ -18,7 +18,8 @@ def survey(client: VolumeClient, claim: str) -> tuple[Origins, list[Backup], str
     try:
         # First, so that it names no backup that is too new to be found. For one claim, a fresh list would make the
         # master choose nodes for a restore.
-        volumes = client.listing(claim, is_fresh=not claim)["volumes"]
+        with without_retries():
+            volumes = client.listing(claim, is_fresh=not claim)["volumes"]
     except NotFoundError:  # the agent lacks the plugin
         raise
     except ControlError as error:
