@@ -6,13 +6,16 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
+from kairos_app.cli.progress import Progress
 from kairos_cluster_test import manifests
+from kairos_cluster_test.addons import find_missing_addons
 from kairos_cluster_test.diagnosis import CHECK_CONTROLLER, Probe, diagnose, partners_of
 from kairos_cluster_test.manifests import PORT, STORAGE, WEB, Options
 from kairos_cluster_test.namespace import CLAIM, MAX_REASON, Namespace
 from kairos_cluster_test.report import Check, Report
-from kairos_cluster_test.survey import HTTP, Survey, valid_addresses
+from kairos_cluster_test.survey import HTTP, Survey, survey_cluster, valid_addresses
 from kairos_cluster_test.waiting import POLL, step
 from kairos_core import Address, ApiServerUnavailableError, EngineError
 from kairos_sdk.kubernetes.client import Object
@@ -33,6 +36,9 @@ EXEC_TIMEOUT = 20.0
 STATUS_TIME = 5.0
 """Seconds to wait for the status of the Ingress, if host ports already show where it should answer."""
 
+ADDON_POLL = 2.0
+"""Seconds between two looks at the add-ons, each of which takes about ten requests."""
+
 PARALLEL = 32
 """Pods that probe at the same time. Each needs a connection to the API server."""
 
@@ -49,6 +55,7 @@ class Checks:
         self._options = options
         self._report = report
         self._host = f"{namespace.name}.invalid"  # a host below .kairos would get a name, a certificate and alerts
+        self._omitted = set(survey.skipped)
         self._pods: dict[str, Object] = {}
         self._results: dict[Probe, bool] = {}
         self._slots = asyncio.Semaphore(PARALLEL)
@@ -60,6 +67,7 @@ class Checks:
             await self._start_pods()
         if not self._pods:
             return
+        await self._wait_for_addons()
         deadline = time.monotonic() + self._options.timeout
         async with step("Testing the network"):
             has_claim = await self._start_storage()  # the provisioner works meanwhile
@@ -70,7 +78,7 @@ class Checks:
 
     async def _add(self, check: Check, wanted: Object, nodes: Sequence[str] = ()) -> Object | None:
         """Create an object for a check. Return None if the check is skipped, or if the cluster refuses the object."""
-        if check in self._survey.skipped:
+        if check in self._omitted:
             return None
         try:
             return await self._namespace.add(wanted)
@@ -130,6 +138,22 @@ class Checks:
         remedy = f"If the node is only slow, raise --timeout. Otherwise see: kairos doctor {node}"
         return await self._namespace.last_event(pod) or reason, remedy
 
+    async def _wait_for_addons(self) -> None:
+        """Read the cluster again until its add-ons run. k3s installs some of them long after its nodes are Ready."""
+        client = self._namespace.client
+        progress = Progress(self._options.timeout)
+        while (missing := await find_missing_addons(client)) and not progress.is_over:
+            progress.report(f"Waiting: {missing[0].message}")
+            await asyncio.sleep(ADDON_POLL)
+        latest = await survey_cluster(client, self._survey.lan)
+        nodes = {name: latest.nodes.get(name, node) for name, node in self._survey.nodes.items()}
+        self._survey = replace(latest, nodes=nodes)
+        failed = {each.check for each in missing}
+        self._omitted = {*latest.skipped, *failed}
+        self._report.skipped = {check: reason for check, reason in latest.skipped.items() if check not in failed}
+        for failure in missing:
+            self._report.fail(*failure)
+
     async def _check_network(self, deadline: float) -> None:
         service = await self._add(Check.SERVICE, manifests.service())
         probes = self._pod_probes(service)
@@ -160,7 +184,7 @@ class Checks:
             if service:
                 address = service["spec"]["clusterIP"]
                 own[Probe(Check.SERVICE, node)] = page_probe(str(Address(address, PORT)), is_large=False)
-                if Check.DNS not in self._survey.skipped:
+                if Check.DNS not in self._omitted:
                     own[Probe(Check.DNS, node)] = dns_probe(WEB, address)
         return probes
 

@@ -20,9 +20,10 @@ from kairos_cluster_test.manifests import OWNER, Options
 from kairos_cluster_test.namespace import Namespace
 from kairos_cluster_test.report import Check, Report
 from kairos_cluster_test.survey import LanAddresses, read_lan_addresses, survey_cluster
-from kairos_cluster_test.waiting import retry, step
+from kairos_cluster_test.waiting import step
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient
+from kairos_sdk.kubernetes.retrying import RetryingClient
 from kairos_sdk.system.event_loop import on_signals, run
 
 IMAGE = "docker.io/library/busybox:1.37"
@@ -50,7 +51,7 @@ def command(image: str, timeout: float, api: str | None, as_json: bool) -> None:
     likely fix for each failure, and then exits with 1.
     """
     with closing(ApiClient(api)) as agent:
-        client = KubernetesClient(fetch_kubeconfig(agent, wait=timeout), OWNER)
+        client = RetryingClient(fetch_kubeconfig(agent, wait=timeout), OWNER)
         lan = read_lan_addresses(agent)
     may_choose = click.get_current_context().get_parameter_source("image") is ParameterSource.DEFAULT
     try:
@@ -69,7 +70,7 @@ async def _test(
     client: KubernetesClient, lan: LanAddresses, options: Options, *, may_choose_image: bool = False
 ) -> Report:
     async with step("Reading the cluster"):
-        survey = await retry(lambda: survey_cluster(client, lan))
+        survey = await survey_cluster(client, lan)
     if may_choose_image:
         options = replace(options, image=survey.choose_image(options.image))
     report = Report(survey.nodes, survey.skipped)

@@ -32,7 +32,7 @@ class Options:
     @property
     def lifetime(self) -> int:
         """Seconds after which a test counts as killed: its pods stop, and another test may delete its namespace."""
-        return int(min(3 * self.timeout + 540, _DAY))
+        return int(min(4 * self.timeout + 420, _DAY))
 
 
 def namespace(name: str, options: Options) -> Object:

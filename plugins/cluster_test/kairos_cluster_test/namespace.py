@@ -13,9 +13,10 @@ from datetime import datetime
 from kairos_app.cli.output import say
 from kairos_cluster_test import manifests
 from kairos_cluster_test.manifests import LIFETIME, STORAGE, Options
-from kairos_cluster_test.waiting import POLL, retry
+from kairos_cluster_test.waiting import POLL
 from kairos_core import EngineError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
+from kairos_sdk.kubernetes.retrying import retry_request
 from kairos_sdk.text import clean
 
 CLAIM = "PersistentVolumeClaim"
@@ -59,11 +60,11 @@ class Namespace:
 
     async def get(self, kind: str, name: str) -> Object:
         """Return an object of the namespace, which is empty if it does not exist."""
-        return await retry(lambda: self.client.get(kind, self.name, name)) or {}
+        return await self.client.get(kind, self.name, name) or {}
 
     async def list(self, kind: str, fields: str = "") -> Sequence[Object]:
         """Return the namespace's objects of a kind."""
-        return await retry(lambda: self.client.list(kind, namespace=self.name, fields=fields))
+        return await self.client.list(kind, namespace=self.name, fields=fields)
 
     async def last_event(self, item: Object) -> str:
         """Return the message of the latest warning about an object, or else of its latest event."""
@@ -93,7 +94,7 @@ class Namespace:
 
     async def _create(self, wanted: Object) -> Object:
         try:
-            return await retry(lambda: self.client.create(wanted))
+            return await retry_request(lambda: self.client.create(wanted))
         except EngineError:  # an attempt whose answer was lost may have succeeded
             metadata = wanted["metadata"]
             kind = f"{wanted['apiVersion']}/{wanted['kind']}"

@@ -44,7 +44,7 @@ class Report:
 
     def __init__(self, nodes: Iterable[str], skipped: Mapping[Check, str]) -> None:
         self.failures: list[Failure] = []
-        self._skipped = skipped
+        self.skipped = skipped
         self._results = {node: dict.fromkeys(_COLUMNS, "skipped") for node in nodes}
 
     def succeed(self, check: Check, node: str) -> None:
@@ -65,7 +65,7 @@ class Report:
             "passed": not self.failures,
             "nodes": self._results,
             "failures": [each._asdict() for each in self.failures],
-            "skipped": self._skipped,
+            "skipped": self.skipped,
         }
 
     def to_text(self) -> str:
@@ -79,7 +79,7 @@ class Report:
         if hidden := len(self._results) - len(rows):
             lines.append(f"Nodes without a failure: {hidden}")
         lines.append("")
-        lines += [f"{check.upper()} was skipped: {reason}." for check, reason in self._skipped.items()]
+        lines += [f"{check.upper()} was skipped: {reason}." for check, reason in self.skipped.items()]
         for check, nodes, message, remedy in self.failures:
             place = f" on {', '.join(nodes)}" if nodes else ""
             lines += [f"{check.upper()} failed{place}: {message}", f"  Fix: {remedy}"]

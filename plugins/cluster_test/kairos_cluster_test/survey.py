@@ -6,7 +6,7 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 
 from kairos_app.api.client import ApiClient, NotFoundError
@@ -20,6 +20,13 @@ LanAddresses = Mapping[str, Sequence[str]]
 """The LAN addresses of each machine, by its VPN address."""
 
 HTTP = 80
+
+SYSTEM = "kube-system"
+DNS = "k8s-app=kube-dns"
+"""The label of the Service and the pods of the cluster's DNS."""
+
+ADDON = "k3s.cattle.io/v1/Addon"
+"""k3s has one for each of its manifests that is not disabled."""
 
 _BUSYBOX = re.compile(
     r"docker\.io/(library/|rancher/(mirrored-)?library-)busybox:1\.(3[2-9]|[4-9]\d)[\w.-]{0,30}", re.ASCII
@@ -49,6 +56,7 @@ class Survey:
     nodes: Mapping[str, Node]
     skipped: Mapping[Check, str]
     ingress_class: str | None = None
+    lan: LanAddresses = field(default_factory=dict)
 
     def choose_image(self, default: str) -> str:
         """Return the BusyBox that most Ready nodes have, so that they need no registry."""
@@ -98,16 +106,29 @@ async def survey_cluster(client: KubernetesClient, lan: LanAddresses) -> Survey:
     if not nodes:
         raise ControlError("the cluster has no nodes yet. See: kairos status")
     skipped = {}
-    if not await client.list("Service", "k8s-app=kube-dns", namespace="kube-system"):
+    if not await _should_have_dns(client):
         skipped[Check.DNS] = "the cluster has no DNS Service"
     if reason := await _why_no_claim(client):
         skipped[Check.STORAGE] = reason
-    classes = await client.list("networking.k8s.io/v1/IngressClass")
-    # The Traefik of an old k3s has no class.
-    if not classes and not await client.get("Service", "kube-system", "traefik"):
+    tested = await choose_ingress_class(client)
+    # Traefik also serves an Ingress without a class.
+    if not tested and not await client.get("Service", SYSTEM, "traefik"):
         skipped[Check.INGRESS] = "the cluster has no IngressClass"
-    ingress_class = max(classes, key=_is_default)["metadata"]["name"] if classes else None
-    return Survey(nodes=dict(sorted(nodes.items())), skipped=skipped, ingress_class=ingress_class)
+    ingress_class = tested["metadata"]["name"] if tested else None
+    return Survey(nodes=dict(sorted(nodes.items())), skipped=skipped, ingress_class=ingress_class, lan=lan)
+
+
+async def choose_ingress_class(client: KubernetesClient) -> Object | None:
+    """Return the default IngressClass, or else the first. Raises EngineError."""
+    return max(await client.list("networking.k8s.io/v1/IngressClass"), key=_is_default, default=None)
+
+
+async def _should_have_dns(client: KubernetesClient) -> bool:
+    return bool(
+        await client.list("Service", DNS, namespace=SYSTEM)
+        or await client.list("Pod", DNS, namespace=SYSTEM)
+        or await client.get(ADDON, SYSTEM, "coredns")
+    )
 
 
 def _read_node(item: Object, lan: LanAddresses, serving: Collection[str]) -> Node:
@@ -136,8 +157,13 @@ def _is_default(item: Object) -> bool:
     return any(key.endswith("kubernetes.io/is-default-class") and value == "true" for key, value in annotations.items())
 
 
+async def default_storage_classes(client: KubernetesClient) -> list[Object]:
+    """Return the StorageClasses that are marked as the default. Raises EngineError."""
+    return list(filter(_is_default, await client.list("storage.k8s.io/v1/StorageClass")))
+
+
 async def _why_no_claim(client: KubernetesClient) -> str:
-    defaults = list(filter(_is_default, await client.list("storage.k8s.io/v1/StorageClass")))
+    defaults = await default_storage_classes(client)
     if all(each["provisioner"] == "kubernetes.io/no-provisioner" for each in defaults):
         return "the cluster has no default StorageClass that creates volumes"
     names = {each["metadata"]["name"] for each in defaults}

@@ -3,22 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager, suppress
-from typing import TypeVar
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 from kairos_app.cli.output import say
 from kairos_app.cli.progress import Reminder
-from kairos_core import ApiServerUnavailableError
 
 POLL = 1.0
 """Seconds between two looks at the cluster."""
-
-OUTAGE = 30.0
-"""Seconds for which the API server may be unavailable, as while another master takes over."""
-
-T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -37,13 +29,3 @@ async def step(message: str) -> AsyncIterator[None]:
         yield
     finally:
         reminding.cancel()
-
-
-async def retry(request: Callable[[], Awaitable[T]]) -> T:
-    """Repeat a request during a short outage of the API server. Raises EngineError."""
-    deadline = time.monotonic() + OUTAGE
-    while time.monotonic() < deadline:
-        with suppress(ApiServerUnavailableError):
-            return await request()
-        await asyncio.sleep(POLL)
-    return await request()
