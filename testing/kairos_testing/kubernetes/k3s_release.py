@@ -88,10 +88,14 @@ class K3sRelease:
         await self.add_images(machine, "kairos-testing", self.images)
 
     async def add_images(self, machine: Machine, name: str, archive: bytes) -> None:
-        """Give a machine an archive of images, before its agent starts."""
+        """Give a machine an archive of images, before its agent starts.
+
+        k3s imports the archives in the order of their names, and starts the kubelet without waiting for the last one.
+        That must be k3s' own large archive, as on a user's machine.
+        """
         directory = machine.path("/var/lib/rancher/k3s/agent/images")
         directory.mkdir(parents=True, exist_ok=True)
-        (directory / f"{name}.tar").write_bytes(archive)
+        (directory / f"0-{name}.tar").write_bytes(archive)
 
     def install_kubectl(self, machine: Machine) -> None:
         """Install only kubectl, which is k3s under that name. Raises LabError."""
