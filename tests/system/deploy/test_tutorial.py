@@ -22,7 +22,7 @@ from kairos_testing.kubernetes.kubectl import Kubectl, eventually, is_ready
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
 from kairos_testing.ntfy import Ntfy
-from kairos_testing.seaweedfs import SeaweedFS
+from kairos_testing.seaweedfs import SeaweedFS, seaweedfs_program
 from kairos_testing.volumes import fetch_restic
 from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
@@ -81,6 +81,7 @@ async def provide_downloads(distribution, site):
 
 async def prepare(site, distribution):
     """Provide what the reader has."""
+    await asyncio.to_thread(seaweedfs_program)  # it starts much later, but a failed download should end the test now
     for number in (1, 2, 3):
         await site.add(f"pi-{number}")
     await provide_downloads(distribution, site)
