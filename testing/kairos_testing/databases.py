@@ -1,9 +1,13 @@
-"""Debian's PostgreSQL and MariaDB as the external database of a cluster, each on a machine of a real lab."""
+"""Debian's PostgreSQL and MariaDB as the external database of a lab's cluster, and PostgreSQL as an image."""
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from kairos_testing.debian_packages import install_packages
+from kairos_testing.kubernetes.images import busybox_files, image_archive, with_libraries
 from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError, Machine
 from kairos_testing.lab.sshd import add_user
 
@@ -30,6 +34,37 @@ echo "CREATE USER k3s IDENTIFIED BY '{PASSWORD}';" > users.sql
 echo "GRANT ALL ON k3s.* TO k3s;" >> users.sql
 exec mariadbd "$@" --init-file="$PWD/users.sql" --socket="$PWD/socket" --bind-address=0.0.0.0 --skip-name-resolve
 """
+
+# A pod that is killed during initdb must not leave half a database.
+_ENTRY_POINT = """
+if [ ! -d /data/postgresql ]; then
+    rm -rf /data/new
+    initdb --no-sync --auth=trust /data/new
+    mv /data/new /data/postgresql
+fi
+exec postgres -D /data/postgresql -k '' -h '*'
+"""
+
+
+def postgresql_image(name: str) -> bytes:
+    """Return an archive with an image of the host's PostgreSQL. Blocks. Raises LabError.
+
+    It runs as the user 999, keeps its data in /data, and needs no password on 127.0.0.1.
+    """
+    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+    if initdb is None:
+        raise LabError("PostgreSQL is not installed. Install the package postgresql")
+    home = initdb.parents[1]
+    files = busybox_files(fetch_busybox())
+    for program in (home / "bin" / each for each in ("initdb", "pg_isready", "postgres", "psql")):
+        files |= with_libraries(str(program), program) | {f"/bin/{program.name}": str(program)}
+    for library in (home / "lib" / each for each in ("dict_snowball.so", "plpgsql.so")):  # initdb loads them
+        files |= with_libraries(str(library), library)
+    shared = Path("/usr/share/postgresql", home.name)
+    files |= {str(each): each for each in shared.rglob("*") if each.is_file() and "man" not in each.parts}
+    files["/usr/share/zoneinfo/UTC"] = Path("/usr/share/zoneinfo/UTC")
+    files["/etc/passwd"] = b"postgres:x:999:999::/data:/bin/sh\n"
+    return image_archive(files, {name: ("/bin/sh", "-ec", _ENTRY_POINT)})
 
 
 async def start_postgresql(machine: Machine) -> str:

@@ -31,11 +31,15 @@ runroot = "/run/podman/storage"
 """
 
 
+def helm_program() -> Path:
+    """Return the path of `helm`. It is downloaded once. Raises LabError."""
+    return fetch_package("kubernetes-helm", HELM) / "bin/helm"
+
+
 async def install_helm(machine: Machine) -> None:
     """Put `helm` on the machine's PATH. Raises LabError."""
-    prefix = await asyncio.to_thread(fetch_package, "kubernetes-helm", HELM)
     homes = {f"HELM_{name}_HOME": "/run/helm" for name in ("CACHE", "CONFIG", "DATA")}
-    _install(machine, prefix / "bin/helm", homes)
+    _install(machine, await asyncio.to_thread(helm_program), homes)
 
 
 async def install_podman(machine: Machine) -> None:

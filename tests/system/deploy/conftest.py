@@ -66,6 +66,7 @@ class Site:
     def __init__(self, lab: Lab, laptop: Machine, home: str, archive: Path) -> None:
         self.lab, self.laptop, self.home = lab, laptop, home
         self.archive = archive
+        self.timeout = TIMEOUT  # of each command
         self.machines: list[Machine] = []
         self.mirror = laptop.path(f"{home}/mirror")
         self.env = {
@@ -87,7 +88,7 @@ class Site:
 
     async def sh(self, script: str, *, check: bool = True) -> Output:
         """Run shell commands as the user."""
-        return await self.laptop.run(*self.command(script), env=self.env, check=check, timeout=TIMEOUT)
+        return await self.laptop.run(*self.command(script), env=self.env, check=check, timeout=self.timeout)
 
     async def start(self, script: str) -> Process:
         return await self.laptop.start(*self.command(f"exec {script}"), env=self.env)
