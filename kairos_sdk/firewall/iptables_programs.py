@@ -43,6 +43,7 @@ def save_rules(program: str, *, is_legacy: bool, bundles: Sequence[Path] = BUNDL
 def delete_chains(prefixes: tuple[str, ...], bundles: Sequence[Path] = BUNDLES) -> None:
     """Delete the chains whose names have one of these prefixes, and the rules that jump to them.
 
+    A rule whose comment begins with a prefix is deleted too: kube-router adds such rules to the built-in chains.
     This covers both IP families and both variants. Other rules are not written again, so another program may change
     them meanwhile. Raises OperationError, after it has deleted all that it can.
     """
@@ -59,20 +60,28 @@ def delete_chains(prefixes: tuple[str, ...], bundles: Sequence[Path] = BUNDLES) 
 
 
 def deletion_scripts(saved: str, prefixes: tuple[str, ...]) -> Iterator[str]:
-    """Yield the input for `iptables-restore --noflush`, for each table that has chains with these prefixes. No I/O."""
+    """Yield the input for `iptables-restore --noflush`, for each table that has something to delete. No I/O."""
     for table in f"\n{saved}".split("\n*")[1:]:
         name, *lines = table.split("\n")
         declared = (line[1:].partition(" ")[0] for line in lines if line.startswith(":"))
         chains = [chain for chain in declared if chain.startswith(prefixes)]
-        if not chains:
-            continue
         rules = (line.removeprefix("-A ") for line in lines if line.startswith("-A "))
         jumps = tuple(f" {option} {chain}" for chain in chains for option in ("-j", "-g"))
-        commands = [f"-D {rule}" for rule in rules if not rule.startswith(prefixes) and rule.endswith(jumps)]
+        commands = [
+            f"-D {rule}"
+            for rule in rules
+            if not rule.startswith(prefixes) and (rule.endswith(jumps) or _comment(rule).startswith(prefixes))
+        ]
         # The chains jump to each other, so all must be empty before the first can be deleted.
         commands += [f"-F {chain}" for chain in chains]
         commands += [f"-X {chain}" for chain in chains]
-        yield "\n".join([f"*{name}", *commands, "COMMIT\n"])
+        if commands:
+            yield "\n".join([f"*{name}", *commands, "COMMIT\n"])
+
+
+def _comment(rule: str) -> str:
+    """Return a rule from the start of its comment on, or "" if it has none."""
+    return rule.partition(" --comment ")[2].removeprefix('"')
 
 
 def _candidates(names: Sequence[str], bundles: Sequence[Path]) -> Iterator[tuple[str, str]]:

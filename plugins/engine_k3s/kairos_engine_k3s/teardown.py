@@ -13,7 +13,7 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE, IMPORTS
@@ -56,22 +56,37 @@ async def tear_down(root: Path, data_directory: str) -> None:
     data = root / data_directory.lstrip("/")
     with contextlib.suppress(OSError):  # on a disk that is kept, it would stop the next k3s from importing the images
         (data / IMPORT_CACHE).unlink()
+    default = root / DATA_DIRECTORY.lstrip("/")
+    # k3s runs the programs in the default directory if they are there, as after any `kubectl` (cmd/k3s/main.go).
+    places = (data, default) if (data / "agent").exists() or _has_only_programs(default) else (data,)
+    programs = [each / "data" for each in dict.fromkeys(places) if has_unpacked(each)]
     try:
-        if has_unpacked(data):
-            await _remove_pods(root, data)
+        if programs:
+            await _remove_pods(root, data, programs)
     finally:
         await delete_data(_kubernetes_data(data), own_disks=_matches(data, OWN_DISKS))
     await delete_data(_matches(data / IMPORTS, OWN_ARCHIVES))
     remove_if_empty(data / IMPORTS)
     remove_if_empty(data / "agent")
     # The binaries go last: they tell the next attempt that the kubelet's directory is that of k3s.
+    await _delete_programs(data, is_only_of_k3s=data_directory == DATA_DIRECTORY)
+    if data != default and _has_only_programs(default):
+        await _delete_programs(default, is_only_of_k3s=False)
+
+
+async def _delete_programs(data: Path, *, is_only_of_k3s: bool) -> None:
     for unpacked in _without_links([data / "data"]):
-        if data_directory == DATA_DIRECTORY:
+        if is_only_of_k3s:
             await delete_data([unpacked], own_disks=[unpacked])
         else:  # with `--data-dir /srv`, the user may have files in /srv/data too
             await delete_data(_matches(unpacked, UNPACKED))
             remove_if_empty(unpacked)
     remove_if_empty(data)
+
+
+def _has_only_programs(data: Path) -> bool:
+    """Return True for a data directory into which k3s has unpacked itself, but with which it never ran a node."""
+    return [each.name for each in data.glob("*")] == ["data"]
 
 
 def has_unpacked(data: Path) -> bool:
@@ -91,9 +106,9 @@ def _kubernetes_data(data: Path) -> Iterator[Path]:
             yield directory
 
 
-async def _remove_pods(root: Path, data: Path) -> None:
+async def _remove_pods(root: Path, data: Path, programs: Sequence[Path]) -> None:
     """Remove the pods' containers, mounts, interfaces and chains, and their directories outside k3s' data directory."""
-    _kill_containers(data)
+    _kill_containers(programs)
     if neighbor := await asyncio.to_thread(find_neighbor, root, "k3s"):
         _log.warning("the kubelet's files and the pod network stay, because this machine also has %s", neighbor)
         await unmount_volumes(data / "agent/kubelet")
@@ -108,7 +123,7 @@ async def _remove_pods(root: Path, data: Path) -> None:
         for interface in INTERFACES:
             await run_program("ip", "link", "delete", interface, accept=(0, 1, 2))  # 1: no such interface
         try:
-            await asyncio.to_thread(delete_chains, CHAINS, [data / "data/current/bin/aux"])
+            await asyncio.to_thread(delete_chains, CHAINS, [each / "current/bin/aux" for each in programs])
         except OperationError as error:  # the cluster's keys must still be deleted
             _log.warning("cannot delete the firewall rules of Kubernetes: %s. Reboot to clear them", error)
     cni = root / "var/lib/cni"
@@ -119,9 +134,9 @@ async def _remove_pods(root: Path, data: Path) -> None:
         remove_if_empty(directory)
 
 
-def _kill_containers(data: Path) -> None:
+def _kill_containers(programs: Sequence[Path]) -> None:
     """Kill k3s' container shims and their descendants. Parents die first, so that they cannot restart children."""
-    doomed = [pid for pid in _processes() if _is_shim(pid, data)]
+    doomed = [pid for pid in _processes() if _is_shim(pid, programs)]
     families = {pid: _parent(pid) for pid in _processes()}
     while children := {pid for pid, parent in families.items() if parent in doomed}.difference(doomed):
         doomed += children
@@ -134,9 +149,12 @@ def _processes() -> list[int]:
     return [int(entry) for entry in os.listdir("/proc") if entry.isdecimal()]
 
 
-def _is_shim(pid: int, data: Path) -> bool:
-    program = read_or_empty(Path(f"/proc/{pid}/cmdline")).partition("\0")[0]
-    return program.startswith(f"{data}/data/") and Path(program).name.startswith("containerd-shim")
+def _is_shim(pid: int, programs: Sequence[Path]) -> bool:
+    """Links are resolved, because a shim starts itself again by its real path."""
+    program = Path(read_or_empty(Path(f"/proc/{pid}/cmdline")).partition("\0")[0])
+    if not (program.is_absolute() and program.name.startswith("containerd-shim")):
+        return False
+    return any(program.parent.resolve().is_relative_to(each.resolve()) for each in programs)
 
 
 def _parent(pid: int) -> int:

@@ -86,14 +86,41 @@ def shim(root: Path) -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.system
-async def test_containers_that_k3s_left_running_are_killed(root: Path, shim: subprocess.Popen[bytes]) -> None:
+@pytest.mark.parametrize("data_directory", [f"/{DATA}", "/ssd"])
+async def test_containers_that_k3s_left_running_are_killed(
+    root: Path, shim: subprocess.Popen[bytes], data_directory: str
+) -> None:
     assert shim.stdout
     container = int(shim.stdout.readline())
-    await tear_down(root, f"/{DATA}")
+    (root / "ssd/agent").mkdir(parents=True)
+    await tear_down(root, data_directory)
     assert await asyncio.to_thread(shim.wait, 5) == -9
     async with asyncio.timeout(5):
         while _runs(container):  # noqa: ASYNC110 - not our child: it has no event
             await asyncio.sleep(0.01)
+
+
+@pytest.mark.system
+async def test_containers_are_killed_if_the_data_directory_is_a_link(root: Path, shim: subprocess.Popen[bytes]) -> None:
+    (root / "link").symlink_to(root / DATA)
+    shutil.rmtree(root / DATA / "agent")
+    await tear_down(root, "/link")
+    assert await asyncio.to_thread(shim.wait, 5) == -9
+
+
+async def test_programs_that_k3s_has_unpacked_outside_its_own_data_directory_are_deleted(root: Path) -> None:
+    (root / DATA).rename(root / "ssd")
+    (root / DATA / "data" / ("0" * 64)).mkdir(parents=True)
+    await tear_down(root, "/ssd")
+    assert not (root / "var/lib/kubelet").exists()
+    assert not (root / DATA).exists()
+
+
+async def test_an_installation_in_the_default_directory_stays_if_this_k3s_never_ran(root: Path) -> None:
+    (root / DATA / "data" / ("0" * 64)).mkdir(parents=True)
+    before = sorted(root.rglob("*"))
+    await tear_down(root, "/ssd")
+    assert sorted(root.rglob("*")) == before
 
 
 def _runs(pid: int) -> bool:
