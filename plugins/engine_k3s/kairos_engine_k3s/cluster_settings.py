@@ -34,17 +34,17 @@ _EXTERNAL_DB = "external-db"
 They would let an inherited flag override a machine's own `EXTERNAL_DB`, and so undo a change of the password."""
 
 _ITEMS = ("disable", "tls-san")
-_LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-label", "node-taint")
-_COMPONENTS = re.compile(r"(etcd|kube-(apiserver|scheduler|(cloud-)?controller(-manager)?))-arg")
+_LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-taint")
+_COMPONENTS = re.compile(r"(etcd|helm-controller|kube-(apiserver|scheduler|(cloud-)?controller(-manager)?))-arg")
 _OF_ONE_MACHINE = re.compile(
     r"name|(.*-)?(address|hostname)|(listen|advertise|initial)-.*|(data|wal|cert)-dir|force-.*"
 )
 """The options of components that describe one machine."""
 
 _SHARED = re.compile(
-    r"datastore-.*|etcd-s3.*|etcd-snapshot-(name|schedule-cron|retention|compress)|etcd-disable-snapshots|"
-    r"etcd-expose-metrics|default-local-storage-path|disable|disable-kube-proxy|helm-job-image|servicelb-namespace|"
-    r"service-node-port-range|system-default-registry|tls-san|tls-san-security"
+    r"datastore-.*|etcd-s3.*|etcd-snapshot-(name|schedule-cron|retention|compress|reconcile-interval)|"
+    r"etcd-disable-snapshots|etcd-expose-metrics|default-local-storage-path|disable|disable-kube-proxy|helm-job-image|"
+    r"servicelb-namespace|service-node-port-range|system-default-registry|tls-san|tls-san-security"
 )
 """k3s does not compare these flags between servers, but the cluster behaves differently without them."""
 
@@ -62,7 +62,6 @@ _SCOPES = {
     "--secrets-encryption-provider": SettingScope.PERMANENT,
     "--kubelet-arg=node-labels": SettingScope.REGISTRATION,
     "--kubelet-arg=register-with-taints": SettingScope.REGISTRATION,
-    "--node-label": SettingScope.REGISTRATION,
     "--node-taint": SettingScope.REGISTRATION,
 }
 _DEFAULTS = {

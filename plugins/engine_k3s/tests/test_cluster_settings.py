@@ -73,6 +73,11 @@ def test_defaults_and_flags_of_one_machine_are_left_out(tmp_path: Path, argument
     assert shown(engine(tmp_path, argument)) == {}
 
 
+@pytest.mark.parametrize("argument", ["--helm-controller-arg=job-image=a/b", "--etcd-snapshot-reconcile-interval=1m"])
+def test_a_later_master_inherits_the_flags_of_current_releases(tmp_path: Path, argument: str) -> None:
+    assert "every master inherits" in steps(heir(engine(tmp_path), argument))[argument]
+
+
 def test_a_default_counts_if_the_cluster_has_another_value(tmp_path: Path) -> None:
     k3s = heir(engine(tmp_path, "--service-cidr=10.43.0.0/16"), "--service-cidr=10.99.0.0/16")
     assert shown(k3s) == {"--service-cidr": "10.43.0.0/16"}
@@ -82,14 +87,14 @@ def test_a_part_of_a_cloud_config_has_settings_of_every_scope(tmp_path: Path) ->
     values = {
         "k3s.args": ["--secrets-encryption", "--service-node-port-range 80-90", "--node-taint=a=b:NoSchedule"],
         "k3s.env.K3S_DATASTORE_ENDPOINT": "sqlite:///other.db",
-        "k3s-agent.args": ["--node-label=a=b", "--debug"],
+        "k3s-agent.args": ["--node-label=a=b", "--node-taint=c=d:NoSchedule", "--debug"],
     }
     assert {(each.name, each.scope, each.role) for each in engine(tmp_path).cluster_settings().among(values)} == {
         ("--datastore-endpoint", SettingScope.CREATION, Role.MASTER),
         ("--secrets-encryption", SettingScope.PERMANENT, Role.MASTER),
         ("--service-node-port-range", SettingScope.SHARED, Role.MASTER),
         ("--node-taint", SettingScope.REGISTRATION, Role.MASTER),
-        ("--node-label", SettingScope.REGISTRATION, Role.WORKER),
+        ("--node-taint", SettingScope.REGISTRATION, Role.WORKER),
     }
 
 
