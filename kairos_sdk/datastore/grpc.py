@@ -11,6 +11,8 @@ import ssl
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from kairos_sdk.host.loopback import on_loopback
+
 __all__ = ["RefusedError", "call", "encode", "integers", "parts", "tls_context"]
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
@@ -47,10 +49,10 @@ def tls_context(credentials: Sequence[Path], protocol: str = "h2") -> ssl.SSLCon
 
 async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) -> bytes:
     """Call a method on this machine, and return the answer. Raises OSError. The caller sets a timeout."""
-    headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"127.0.0.1:{port}"}
+    headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"localhost:{port}"}
     headers |= {"content-type": "application/grpc", "te": "trailers"}
     block = b"".join(b"\0" + _text(name) + _text(value) for name, value in headers.items())
-    reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
+    reader, writer = await on_loopback(lambda host: asyncio.open_connection(host, port, ssl=context))
     try:
         writer.write(_PREFACE + _frame(_SETTINGS, 0, 0, b"") + _frame(_HEADERS, _END_HEADERS, 1, block))
         writer.write(_frame(_DATA, _END_STREAM, 1, len(request).to_bytes(_PREFIX) + request))

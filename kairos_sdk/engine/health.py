@@ -12,6 +12,7 @@ from kairos_core.kubernetes.api_requests import NAMES, exchange, read_response, 
 from kairos_core.kubernetes.connections import Server, reconnect
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, with_server
 from kairos_core.model import Address, EngineState
+from kairos_sdk.host.loopback import on_loopback
 
 __all__ = ["ElasticIp", "FailureTimer", "ask_kubelet", "ask_server", "server_health"]
 
@@ -100,8 +101,8 @@ async def ask_kubelet(port: int) -> bool:
 
 
 async def ask_local(port: int, path: str) -> tuple[int, str]:
-    """Return the status code and text of a plain HTTP server on 127.0.0.1. Raises OSError or TimeoutError."""
-    return await read_response(exchange(Server(Address("127.0.0.1", port), None), f"GET {path}", {}))
+    """Return the status code and text of a plain HTTP server on loopback. Raises OSError or TimeoutError."""
+    return await on_loopback(lambda host: read_response(exchange(Server(Address(host, port), None), f"GET {path}", {})))
 
 
 async def node_names(credentials: Credentials) -> tuple[str, ...]:

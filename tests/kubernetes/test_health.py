@@ -140,8 +140,9 @@ async def test_no_request_is_sent_to_a_server_with_an_untrusted_certificate(pair
 @pytest.mark.parametrize(
     ("answers", "is_well"), [({"/healthz": (200, "ok")}, True), ({"/healthz": (500, "no")}, False)]
 )
-async def test_the_kubelet_is_healthy_only_if_healthz_returns_200(answers: Answers, is_well: bool) -> None:
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+async def test_the_kubelet_is_healthy_only_if_healthz_returns_200(answers: Answers, is_well: bool, host: str) -> None:
     port = free_port()
-    async with await asyncio.start_server(_answering(answers), "127.0.0.1", port):
+    async with await asyncio.start_server(_answering(answers), host, port):
         assert await ask_kubelet(port) is is_well
     assert await ask_kubelet(port) is False

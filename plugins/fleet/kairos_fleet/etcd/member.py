@@ -8,6 +8,7 @@ import ssl
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from kairos_core import Address, JobHost
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.etcd.space import Space
 from kairos_sdk.datastore.grpc import RefusedError, call, encode, integers, parts, tls_context
+from kairos_sdk.host.loopback import on_loopback
 from kairos_sdk.kubernetes.client import open_request
 
 CLIENT_PORT = 2379
@@ -80,12 +82,17 @@ class EtcdMember:
         """Read the quota from the metrics, because the status has it only since etcd 3.6."""
         for port in (CLIENT_PORT, K3S_HTTP_PORT):
             with suppress(OSError):
-                request = open_request(Address("127.0.0.1", port), "GET /metrics", self._context("http/1.1"), {})
-                async with asyncio.timeout(TIMEOUT), request as (_, reader):
-                    async for line in reader:
-                        if found := _QUOTA.match(line):
-                            return int(float(found[1])) or DEFAULT_QUOTA
+                if quota := await on_loopback(partial(self._quota_at, port=port)):
+                    return quota
         return self._quota or DEFAULT_QUOTA
+
+    async def _quota_at(self, host: str, port: int) -> int | None:
+        request = open_request(Address(host, port), "GET /metrics", self._context("http/1.1"), {})
+        async with asyncio.timeout(TIMEOUT), request as (_, reader):
+            async for line in reader:
+                if found := _QUOTA.match(line):
+                    return int(float(found[1])) or DEFAULT_QUOTA
+        return None
 
     def _context(self, protocol: str) -> ssl.SSLContext:
         with disk_errors("read etcd's client certificate"):
