@@ -222,8 +222,8 @@ class Node:
     def _closed_ports(self, role: Role | None) -> ClosedPorts:
         """Return the ports of all roles that this node may get, and of its current role, which may be set manually."""
         possible = dict.fromkeys((*plan_preview.possible_roles(self.config, self.plugins), role or Role.NONE))
-        previews = plan_preview.preview_roles(self.config, self.plugins, possible)
-        return plan_preview.closed_ports_of(self.config, self.plugins, previews)
+        roles = plan_preview.inbound_of_roles(self.config, self.plugins, possible)
+        return plan_preview.closed_ports_of(self.config, self.plugins, roles)
 
     def _secrets(self) -> set[str]:
         from kairos_core.agent.known_secrets import known_secrets  # noqa: PLC0415 - few agents need it

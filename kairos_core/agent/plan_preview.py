@@ -55,6 +55,19 @@ def preview_roles(
     config: Config, plugins: PluginRegistry, roles: Iterable[Role]
 ) -> tuple[tuple[NodePlan, Preview], ...]:
     """Preview the Kubernetes configuration of each possible role except `none`. Raises PluginError, EngineError."""
+    engine, plans = _engine_and_plans(config, plugins, roles)
+    return tuple((plan, engine.preview(plan)) for plan in plans)
+
+
+def inbound_of_roles(
+    config: Config, plugins: PluginRegistry, roles: Iterable[Role]
+) -> tuple[tuple[NodePlan, Inbound], ...]:
+    """Return the traffic that each role except `none` must receive. Raises PluginError, EngineError."""
+    engine, plans = _engine_and_plans(config, plugins, roles)
+    return tuple((plan, engine.inbound(plan)) for plan in plans)
+
+
+def _engine_and_plans(config: Config, plugins: PluginRegistry, roles: Iterable[Role]) -> tuple[Engine, list[NodePlan]]:
     offer = engine_offer(config, plugins)
     if offer is None:
         remedy = remedy_for_absent(Kind.ENGINE, plugins, "engine_k3s")
@@ -62,14 +75,13 @@ def preview_roles(
     engine = offer.create(config.settings)
     attachment = preview_attachment(config, plugins)
     port = _server_port(engine, plan_of(config, Role.MASTER, attachment))
-    plans = (plan_of(config, role, attachment, port=port) for role in roles if role is not Role.NONE)
-    return tuple((plan, engine.preview(plan)) for plan in plans)
+    return engine, [plan_of(config, role, attachment, port=port) for role in roles if role is not Role.NONE]
 
 
 def _server_port(engine: Engine, master: NodePlan) -> int:
     """Return the port at which nodes join a master that has this machine's configuration."""
     try:
-        return engine.preview(master).inbound.server_port
+        return engine.inbound(master).server_port
     except EngineError:  # a worker's configuration need not suit a master
         return API_PORT
 
@@ -109,16 +121,14 @@ def plan_of(config: Config, role: Role, attachment: Attachment, *, port: int = A
     )
 
 
-def closed_ports_of(
-    config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]
-) -> ClosedPorts:
+def closed_ports_of(config: Config, plugins: PluginRegistry, roles: Iterable[tuple[NodePlan, Inbound]]) -> ClosedPorts:
     """Return the ports that `p2p.vpn.firewall` would close for these roles. Raises KairosError."""
     p2p = network_block(config)
-    listed = list(previews)
+    listed = list(roles)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
     overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
     interfaces = (offer.create(config.settings).preview().interface for offer in overlays)
-    inbounds = [preview.inbound for _, preview in listed]
+    inbounds = [inbound for _, inbound in listed]
     vpn = overlay_settings(config)
     return ClosedPorts(
         interface=next(filter(None, interfaces), ""),
@@ -135,10 +145,10 @@ def closed_ports_of(
     )
 
 
-def _bindings_of_user(plan: NodePlan, preview: Preview) -> Iterator[tuple[str, str]]:
+def _bindings_of_user(plan: NodePlan, inbound: Inbound) -> Iterator[tuple[str, str]]:
     """Yield the bindings that differ from the plan. Of two addresses, nodes connect to the first."""
     place = plan.attachment
-    for setting, values in preview.inbound.bindings:
+    for setting, values in inbound.bindings:
         first = values.partition(",")[0]
         is_placeholder = first.startswith("<")
         if first and not is_placeholder and first not in (place.node_ip, place.interface, place.endpoint):

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.datastore import Datastore
 from kairos_core.interfaces.upgrade import Upgrader
-from kairos_core.model import Address, EngineStatus, Finding, NodePlan, Preview
+from kairos_core.model import Address, EngineStatus, Finding, Inbound, NodePlan, Preview
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.backup_test import BackupTest
@@ -164,6 +164,13 @@ class Engine(ABC):
             "runs."
         )
 
+    def inbound(self, plan: NodePlan) -> Inbound:
+        """Return the traffic that Kubernetes must receive, by default from `preview`. Raises EngineError.
+
+        The firewall depends on it. Override it so that a mistake in an explanation cannot leave ports open.
+        """
+        return self.preview(plan).inbound
+
     async def service(self) -> EngineService | None:
         """Return the Kubernetes service that `apply` created, even in an earlier run, or None. Raises EngineError.
 
@@ -209,7 +216,7 @@ class Engine(ABC):
         return None
 
     def etcd_credentials(self) -> Sequence[Path] | None:
-        """Return the files of the CA, a client certificate and its key for the etcd on 127.0.0.1:2379, if one is here.
+        """Return the files of the CA, a client certificate and its key for the etcd on loopback port 2379, if any.
 
         Raises EngineError.
         """

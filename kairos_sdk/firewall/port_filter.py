@@ -41,7 +41,7 @@ STARTING_INTERVAL = 2.0
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
     """Return the filter for Kubernetes' ports, even if `p2p.vpn.firewall` is off. Raises KairosError."""
-    return PortFilter.of(closed_ports_of(config, plugins, previews))
+    return PortFilter.of(closed_ports_of(config, plugins, ((plan, each.inbound) for plan, each in previews)))
 
 
 def with_interfaces(ports: PortFilter) -> PortFilter:

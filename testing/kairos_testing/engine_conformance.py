@@ -26,7 +26,7 @@ from kairos_core.interfaces import Engine
 from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_core.kubernetes.api_requests import request_server
 from kairos_core.kubernetes.credentials import parse_kubeconfig, with_server
-from kairos_core.model import API_PORT, EngineState, EngineStatus, NodePlan, Role
+from kairos_core.model import API_PORT, EngineState, EngineStatus, Join, NodePlan, Role
 from kairos_core.registry.registry import load_plugins
 from kairos_core.settings import SecretStr
 from kairos_sdk.engine.health import server_health
@@ -56,7 +56,8 @@ async def check_engine_on_machine(  # noqa: PLR0913 - the options are keyword-on
     """Check the named engine on a machine that has its binaries. Raises AssertionError.
 
     `data_directory` holds a master's datastore, and is emptied by the check. `sections` are the engine's config
-    sections. `patience` is the timeout of one start in seconds. `datastore=False` omits the checks of snapshots.
+    sections; put a flag for the hardware into the masters' one. `patience` is the timeout of one start in seconds.
+    `datastore=False` omits the checks of snapshots.
     """
     Agent(machine).configure(Network.new(1).cloud_config(sections=sections, plugins={"engine": name}))
     command = (sys.executable, "-m", __name__, data_directory, str(patience), "datastore" if datastore else "")
@@ -87,6 +88,7 @@ class Conformance:
         assert status.kubeconfig is not None, f"the engine must be ready again after a restart: {status.message}"
         kubeconfig = status.kubeconfig.get_secret_value()
         self._check_ports(engine, status, kubeconfig)
+        self._check_previews(self.make())
         await self._check_loopback_certificate(kubeconfig)
         await self._check_pod_networks(engine)
         await self._check_cluster_settings(engine)
@@ -103,6 +105,14 @@ class Conformance:
         inbound = engine.preview(self.plan).inbound
         assert f"{status.port}/tcp" in inbound.ports, f"firewall advice must have the API server's port: {inbound}"
         assert inbound.networks, "firewall advice must have the networks of pods and services"
+
+    def _check_previews(self, engine: Engine) -> None:
+        """Preview the other role too, as the firewall does. After a start, it gets the flags for the hardware."""
+        join = Join(f"https://{ipv4_of(HUB_HOST)}:{API_PORT}", SecretStr("(not known yet)"))
+        for plan in (self.plan, replace(self.plan, role=Role.WORKER, cluster_token=None, join=join)):
+            preview = engine.preview(plan)
+            assert all(step.why for step in preview.steps), f"each step of a {plan.role} needs a reason: {preview}"
+            assert engine.inbound(plan) == preview.inbound, f"a {plan.role} must have the ports that its preview shows"
 
     async def _check_loopback_certificate(self, kubeconfig: str) -> None:
         error = (await server_health(with_server(kubeconfig, "127.0.0.1"))).trouble

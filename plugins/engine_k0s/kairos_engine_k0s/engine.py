@@ -18,6 +18,7 @@ from kairos_core import (
     EngineState,
     EngineStatus,
     Finding,
+    Inbound,
     NodePlan,
     Preview,
     SecretStr,
@@ -56,7 +57,7 @@ from kairos_engine_k0s.log_patterns import JOURNAL
 from kairos_engine_k0s.members import CONTROL_NODE, member_of, members, remove_member
 from kairos_engine_k0s.membership import has_new_token, has_token_of_another_cluster, rejoin_advice
 from kairos_engine_k0s.pods import pod_networks
-from kairos_engine_k0s.ports import examine_launches
+from kairos_engine_k0s.ports import examine_launches, inbound_of
 from kairos_engine_k0s.preview import preview_of, showable
 from kairos_engine_k0s.reserve import cached_profile, examine_reserve, kubelet_kubeconfig, kubelet_options
 from kairos_engine_k0s.role_labels import label_controller
@@ -290,6 +291,9 @@ class K0sEngine(Engine):
         launch = self._builder.launch(showable(plan))
         files = self._supervisor.files(launch.definition, program)
         return preview_of(launch, (self._builder.controller, self._builder.worker), program, files)
+
+    def inbound(self, plan: NodePlan) -> Inbound:
+        return inbound_of(self._builder.launch(showable(plan)))
 
     async def service(self) -> SupervisedService | None:
         service = await asyncio.to_thread(

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from types import MappingProxyType
 
 from kairos_core import Join, NodePlan, Preview, Step, StepKind
-from kairos_engine_k0s.arguments import parse_arguments
+from kairos_engine_k0s.arguments import hardware_setting, parse_arguments
 from kairos_engine_k0s.launch import Launch
 from kairos_engine_k0s.ports import inbound_of
 from kairos_engine_k0s.settings import ControllerSettings, WorkerSettings
 from kairos_engine_k0s.tokens import sample_token
+from kairos_sdk.engine.hardware_flags import kept_flag_reason
 from kairos_sdk.service.definition import File
 
 _ARGUMENTS = MappingProxyType(
@@ -48,6 +50,8 @@ def _why(text: str, theirs: frozenset[str], section: str) -> str:
     name = text.lstrip("-").partition("=")[0]
     if text in theirs or not name:
         return f"{section}.args"
+    if any(map(hardware_setting, parse_arguments([shlex.quote(text)]))):
+        return kept_flag_reason("k0s-worker" if section == "k0s" else "k0s")
     why = _ARGUMENTS.get(name, "a setting of the cluster, which every master inherits")
     return f"{why}; and the memory that is kept back from pods" if "-reserved=memory=" in text else why
 

@@ -9,8 +9,10 @@ from types import MappingProxyType
 from kairos_core import NodePlan, Role, Step, StepKind
 from kairos_engine_k3s.arguments import ADDING, parse_arguments, take_secrets
 from kairos_engine_k3s.flannel import carrier_of
+from kairos_engine_k3s.hardware import flags_of, hardware_setting
 from kairos_engine_k3s.launch import Launch, block_of, our_arguments
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
+from kairos_sdk.engine.hardware_flags import kept_flag_reason
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.definition import File
 
@@ -24,12 +26,14 @@ _ARGUMENTS = MappingProxyType(
         "flannel-iface": "pod traffic between nodes uses this interface",
         "kube-controller-manager-arg": "another master's controllers take over sooner when this one is lost",
         "kubelet-arg": "keeps memory back from pods; see the setting memory_reserve.enabled",
+        "alsologtostderr": "with --log alone, the status and `kairos engine logs` would not see k3s' errors",
         "embedded-registry": "k3s.embedded_registry",
         "private-registry": "k3s.registries",
         "server": "the API server of the cluster to join",
         "cluster-init": "the first of several masters starts etcd, which the others join",
     }
 )
+_OURS = "set by Kairos"
 _INHERITED = "a setting of the cluster, which every master inherits"
 _SHARED = "p2p.auto.ha.external_db, where all masters keep the cluster's state; in a file, since it holds a password"
 
@@ -47,9 +51,13 @@ def _arguments(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
     ours = our_arguments(plan, settings[0])
     given = {str(argument) for argument in theirs}
     inherited = {text.partition("=")[0] for text in launch.inherited}
+    other_section, other = ("k3s-agent", settings[1]) if plan.role.is_master else ("k3s", settings[0])
+    of_other_role = {str(argument) for argument in flags_of(other.in_force) if hardware_setting(argument)}
     for text in launch.arguments[1:]:
         if text in given:
             why = _user_argument_reason(text, theirs, ours, _section(plan))
+        elif text in of_other_role and text not in map(str, ours):
+            why = kept_flag_reason(other_section)
         elif text.partition("=")[0] in inherited and text not in map(str, ours):
             why = _INHERITED
         else:
@@ -69,7 +77,7 @@ def _why(text: str, plan: NodePlan) -> str:
     if name == "server" and plan.rejoin:
         return "another master to join if this master's data is lost, so that it does not create a second cluster"
     if name != "tls-san":
-        return _ARGUMENTS[name]
+        return _ARGUMENTS.get(name, _OURS)
     place = plan.attachment
     kind = "the elastic IP" if value == place.endpoint else "the node's address"
     kind = kind if value in (place.endpoint, place.node_ip) else "a further address of this machine"
@@ -98,7 +106,7 @@ def _variables(plan: NodePlan, launch: Launch, settings: tuple[ServerSettings, A
         elif name in inherited or (name == "K3S_DATASTORE_ENDPOINT" and plan.datastore is None):
             why = _INHERITED
         else:
-            why = ours[name]
+            why = ours.get(name, _OURS)
         # A user's variable may hold a secret, whatever its name.
         value = launch.environment[name].get_secret_value() if name == "K3S_URL" else HIDDEN
         yield Step(StepKind.VARIABLE, f"{name}={value}", why)

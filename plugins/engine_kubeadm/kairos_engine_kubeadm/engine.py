@@ -17,6 +17,7 @@ from kairos_core import (
     EngineState,
     EngineStatus,
     Finding,
+    Inbound,
     NodePlan,
     PodNetworks,
     Preview,
@@ -200,6 +201,10 @@ class KubeadmEngine(Engine):
         reserve = reserve_arguments(self._disk, settings, self._reserve.for_plan(plan))
         steps = preview.steps(plan, settings, service, drop_in, reserve=reserve)
         return Preview(SERVICE, kubelet, tuple(steps), inbound(plan, settings))
+
+    def inbound(self, plan: NodePlan) -> Inbound:
+        _check(plan)
+        return inbound(plan, self._settings_for(plan))
 
     async def service(self) -> SupervisedService | None:
         service = SupervisedService(self._supervisor, self._disk, JOURNAL.blotted, keys=PKI)

@@ -16,7 +16,7 @@ DATASTORES = {"k3s": "/var/lib/rancher/k3s/server", "k0s": "/var/lib/k0s/etcd", 
 @pytest.mark.smoke("engine_k3s")
 async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
     install_engine(lab, flannel=True)
-    sections = {"k3s": {"args": ["--service-cidr=10.99.0.0/16", "--secrets-encryption"]}}
+    sections = {"k3s": {"args": ["--service-cidr=10.99.0.0/16", "--secrets-encryption", "--snapshotter=native"]}}
     await check_engine_on_machine(
         await lab.add("node"), "k3s", data_directory="/var/lib/rancher/k3s", sections=sections, patience=20
     )
@@ -25,7 +25,9 @@ async def test_the_k3s_engine_passes_the_conformance_checks(lab: Lab):
 @pytest.mark.smoke("engine_k0s")
 async def test_the_k0s_engine_passes_the_conformance_checks(lab: Lab):
     k0s.install_fake_k0s(lab.programs)
-    sections = {"k0s": {"config": {"spec": {"network": {"serviceCIDR": "10.99.0.0/16"}}}}}
+    sections = {
+        "k0s": {"args": ["--iptables-mode=nft"], "config": {"spec": {"network": {"serviceCIDR": "10.99.0.0/16"}}}}
+    }
     await check_engine_on_machine(
         await lab.add("node"), "k0s", data_directory="/var/lib/k0s", sections=sections, patience=20, datastore=False
     )  # the fake has no etcd
