@@ -9,8 +9,10 @@ from __future__ import annotations
 import asyncio
 import json
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 from kairos_core.cluster.node_name import NODE_NAME
@@ -71,10 +73,12 @@ class Kubectl:
     """Runs kubectl as the cluster administrator. `command` is the command line before the subcommand.
 
     With `ignore_budgets`, a drain deletes pods instead of evicting them. They still get their grace period.
+    `variables` are added to the command's environment.
     """
 
     command: tuple[str, ...]
     ignore_budgets: bool = field(default=False, kw_only=True)
+    variables: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
 
     async def node(self, name: str) -> ClusterNode | None:
         """Return the node of this name, or None if there is none. Raises EngineError.
@@ -280,12 +284,13 @@ class Kubectl:
         return code == 0
 
     async def _run(self, *arguments: str, timeout: float = 2 * ANSWER_TIMEOUT) -> tuple[int, str, str]:
+        run = partial(complete_program, *self.command, *arguments, timeout=timeout, variables=self.variables)
         for _ in range(ELECTION_RETRIES):
-            code, output, errors = await complete_program(*self.command, *arguments, timeout=timeout)
+            code, output, errors = await run()
             if code == 0 or not any(text in errors for text in _ELECTION_ERRORS):
                 return code, output, errors
             await asyncio.sleep(RETRY_PAUSE)
-        return await complete_program(*self.command, *arguments, timeout=timeout)
+        return await run()
 
 
 def _parse(document: Any) -> ClusterNode:

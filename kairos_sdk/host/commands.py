@@ -6,8 +6,8 @@ import asyncio
 import os
 import shutil
 import subprocess
-from collections.abc import Container, Sequence
-from dataclasses import dataclass
+from collections.abc import Container, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from subprocess import DEVNULL, PIPE
 
@@ -23,11 +23,15 @@ START_STOP_TIMEOUT = 120.0
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """A command line, the exit codes that count as success, and the timeout in seconds after which it is killed."""
+    """A command line, the exit codes that count as success, and the timeout in seconds after which it is killed.
+
+    `variables` are added to the environment.
+    """
 
     argv: tuple[str, ...]
     accept: Container[int] = (0,)
     timeout: float = 60.0
+    variables: Mapping[str, str] = field(default_factory=dict, kw_only=True, repr=False)
 
     def __str__(self) -> str:
         return " ".join(self.argv)
@@ -44,7 +48,7 @@ class Command:
 
         The process is killed if the caller is cancelled. It reaches private addresses without the agent's HTTP proxy.
         """
-        environment = {**os.environ, **proxy_variables({}, os.environ, ())}
+        environment = {**os.environ, **proxy_variables({}, os.environ, ()), **self.variables}
         child = child_process(*self.argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
         try:
             async with child as process, asyncio.timeout(self.timeout):

@@ -29,7 +29,6 @@ _QUOTED = r'"((?:[^"\\]|\\.)*)"'
 _LOGRUS = re.compile(rf"level=(fatal|error|warning|info) msg={_QUOTED}(?: .*?\berror={_QUOTED})?")
 # A klog message with fields, as Kubernetes writes them: "Failed to watch" err="apiserver not ready".
 _FIELDS = re.compile(rf"{_QUOTED}(?: .*?\berr={_QUOTED})?")
-_RANKS = {"fatal": 2, "error": 1}
 # An IPv4 address, which matters when messages are compared, or another number (a port, a duration), which does not.
 _NUMBER = re.compile(r"(\d+(?:\.\d+){3})|\d+")
 # What `LogParser.explained` adds for an error that may pass.
@@ -43,6 +42,11 @@ class LogError:
     message: str
     is_hopeless: bool
 
+    def added_to(self, status: EngineStatus) -> EngineStatus:
+        """Return a status with this error as its reason. A permanent error changes the state to FAILED."""
+        state = EngineState.FAILED if self.is_hopeless else status.state
+        return replace(status, state=state, message=f"{status.message}; {self.message}")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogParser:
@@ -55,6 +59,7 @@ class LogParser:
     for the whole line, whose first group is the message. The first group of `last_words` is the reason for an exit that
     is not logged as fatal. `noise` matches harmless errors. `foreign` matches messages about workloads and clients,
     which are always ignored. The first group of `retries`, at any level, is an error: why the engine is retrying.
+    After a match of `progress`, the earlier retries have succeeded.
 
     `hopeless` maps phrases that indicate a permanent failure, at any level, to advice for the administrator.
     `join_token` matches join tokens, which are redacted even if their values are unknown here.
@@ -70,24 +75,34 @@ class LogParser:
     noise: re.Pattern[str] | None = None
     foreign: re.Pattern[str] | None = None
     retries: re.Pattern[str] | None = None
+    progress: re.Pattern[str] | None = None
 
     def last_complaint(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
         """Return the error that the log shows since the service last started, or None if there is none.
 
         `secrets` are redacted in the message, and so is all text that looks like a join token or a login.
         """
+        return self._last_error(log, secrets, with_ordinary=True)
+
+    def last_obstacle(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
+        """Like `last_complaint`, but return only what can stop a start: a fatal or permanent error, or a retry."""
+        return self._last_error(log, secrets, with_ordinary=False)
+
+    def _last_error(self, log: str, secrets: Iterable[str], *, with_ordinary: bool) -> LogError | None:
         lines = log.splitlines()
         starts = [number for number, line in enumerate(lines) if self._begins(line)]
-        found: tuple[int, str] | None = None
+        fatal = error = ""
         for line in lines[starts[-1] if starts else 0 :]:
             level, message = self._parsed(line)
             if self.is_up is not None and self.is_up.search(message):
-                found = None
-            # A fatal line has priority. Among errors and permanent failures at any level, the latest wins.
-            rank = _RANKS.get(level, 1 if self._advice(message) else 0)
-            if rank and (found is None or rank >= found[0]):
-                found = rank, message
-        return self._log_error(found[1], secrets) if found else None
+                fatal = error = ""
+            elif self.progress is not None and self.progress.search(message):
+                error = ""
+            elif level == "fatal":
+                fatal = message
+            elif level == "retry" or (level == "error" and with_ordinary) or self._advice(message):
+                error = message
+        return self._log_error(fatal or error, secrets) if fatal or error else None
 
     def repeated_end(self, log: str, secrets: Iterable[str] = ()) -> LogError | None:
         """Return the cause of a crash loop (two exits for the same reason, and no successful start since), or None."""
@@ -108,10 +123,7 @@ class LogParser:
     def explained(self, status: EngineStatus, log: str, secrets: Iterable[str] = ()) -> EngineStatus:
         """Add the log's last error, if any, to the engine's status. A permanent error changes the state to FAILED."""
         error = self.last_complaint(log, secrets)
-        if error is None:
-            return status
-        state = EngineState.FAILED if error.is_hopeless else status.state
-        return replace(status, state=state, message=f"{status.message}; {error.message}")
+        return error.added_to(status) if error else status
 
     def blotted(self, text: str, secrets: Iterable[str]) -> str:
         """Redact the given secrets in a text, and anything that looks like a join token or login credentials."""
@@ -130,7 +142,7 @@ class LogParser:
         if self.noise is not None and self.noise.search(message):
             return "", message
         if self.retries is not None and (reason := self.retries.search(message)):
-            return "error", reason[1]
+            return "retry", reason[1]
         ending = self.last_words.search(message) if self.last_words is not None else None
         return ("fatal", ending[1]) if ending else (level, message)
 

@@ -92,12 +92,15 @@ async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float
     return await Command(argv, accept, timeout).run()
 
 
-async def complete_program(*argv: str, timeout: float) -> tuple[int, str, str]:
+async def complete_program(
+    *argv: str, timeout: float, variables: Mapping[str, str] | None = None
+) -> tuple[int, str, str]:
     """Run a command to completion; return its exit code, stdout and stderr. Raises EngineError.
 
-    The process is killed after `timeout` seconds, or when the caller is cancelled.
+    The process is killed after `timeout` seconds, or when the caller is cancelled. `variables` are added to its
+    environment.
     """
-    return await Command(argv, timeout=timeout).complete()
+    return await Command(argv, timeout=timeout, variables=variables or {}).complete()
 
 
 def tail_command(path: Path, lines: int, *, follow: bool) -> tuple[str, ...]:

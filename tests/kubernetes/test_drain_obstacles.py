@@ -66,7 +66,7 @@ class ScriptedKubectl:
         self.pods = []
         self.ready = "True"
 
-    async def __call__(self, verb, noun, *_, timeout):
+    async def __call__(self, verb, noun, *_, timeout, variables):
         if verb == "drain":
             error, self.pods = self.runs.pop(0)
             return int(bool(error)), "", error

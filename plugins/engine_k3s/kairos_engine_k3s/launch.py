@@ -9,6 +9,7 @@ Design decisions:
 - `--node-ip` is always set if the networks know it, so that an elastic IP never becomes a node's address.
 - `--advertise-address` is set only with `--node-external-ip`, which k3s would otherwise make the endpoint of the API.
   The firewall closes that address, and other sites cannot reach it.
+- `--alsologtostderr` is set only with `--log`. It is not worth a restart, so a running k3s gets it at its next start.
 - No secret is in argv: the join token, the datastore and secrets in the user's arguments go in the environment file.
 - `--cluster-init` is only for `master/clusterinit`: a single `master` uses SQLite, k3s' default.
 - Once another master is up, `--server` replaces `--cluster-init`: k3s removes the data of a server whose node was
@@ -249,7 +250,7 @@ class Launch:
 
     @property
     def health_port(self) -> int:
-        """The port on 127.0.0.1 where the kubelet answers /healthz. Source: KubeletConfiguration v1beta1."""
+        """The port on loopback where the kubelet answers /healthz. Source: KubeletConfiguration v1beta1."""
         port = component_value(self.effective, "kubelet-arg", "healthz-port") or "10248"
         return int(port) if port.isdecimal() else 10248
 
@@ -296,6 +297,8 @@ def launch_of(
     merged = theirs if block.replace_args else merge_arguments(_with_families(ours, theirs, ipv6, pods), theirs)
     if plan.role.is_master and not block.replace_args:
         merged = (*merged, *_advertised((*map(str, configured), *map(str, merged))))
+    to_stderr = () if block.replace_args else _also_to_stderr((*configured, *merged))
+    merged = (*merged, *to_stderr)
     environment = {} if block.replace_env else _join_environment(plan)
     environment |= {"KAIROS_INTERFACE": plan.attachment.made} if plan.attachment.made else {}
     environment |= {name: secret.get_secret_value() for name, secret in block.env.items()}
@@ -309,7 +312,7 @@ def launch_of(
         service="k3s" if plan.role.is_master else "k3s-agent",
         arguments=("server" if plan.role.is_master else "agent", *map(str, merged)),
         environment=MappingProxyType({name: SecretStr(environment[name]) for name in sorted(environment)}),
-        passing=_passing(plan, {str(argument) for argument in merged}, environment) | lease,
+        passing=_passing(plan, {str(argument) for argument in merged}, environment) | lease | set(map(str, to_stderr)),
         rejoins=f"--server={plan.rejoin}" if plan.rejoin else "",
         configured=tuple(map(str, configured)),
         endpoint=plan.attachment.endpoint or "",
@@ -362,6 +365,12 @@ def _advertised(flags: Sequence[str]) -> tuple[Argument, ...]:
     address = _values(flags, "node-ip").partition(",")[0]
     is_moved = _values(flags, "node-external-ip") and not argument_value(flags, "advertise-address")
     return (Argument("advertise-address", address),) if address and is_moved else ()
+
+
+def _also_to_stderr(flags: Sequence[Argument]) -> tuple[Argument, ...]:
+    """Return the flag that keeps the service's log, from which the status has its reasons, if k3s logs to a file."""
+    is_needed = argument_value(tuple(map(str, flags)), "log") and all(each.name != "alsologtostderr" for each in flags)
+    return (Argument("alsologtostderr"),) if is_needed else ()
 
 
 def _values(arguments: Sequence[str], flag: str) -> str:

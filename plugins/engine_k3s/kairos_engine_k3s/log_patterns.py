@@ -11,23 +11,11 @@ from kairos_sdk.service.log_parser import LogParser
 _FOREIGN = "the join token is wrong: it is outdated or belongs to another cluster"
 _MALFORMED = "the join token is damaged: it must be the whole text of server/token, or the password alone"
 
-# Harmless errors that k3s and Kubernetes log at every healthy start, or for single requests.
-_NOISE = re.compile(
-    "|".join(
-        (
-            r"^Failed to (set sysctl|check local etcd status|set rlimit|read data from checkpoint)",
-            r"^Failed to (watch|update lease|prepare lease|ensure lease|ensure process|get node when)",
-            r"^Remotedialer proxy error",
-            r"will retry|^Skipping pod synchronization|^Image garbage collection failed once|^[Ee]viction manager: ",
-            r"^Error getting the current node from lister|^Unable to update node status",
-            r"^Kube-proxy configuration may be incomplete",
-            r"^Partial failure issuing cadvisor|^Failed to get the info of the filesystem",
-            r"^Unable to (remove old endpoints|perform initial Kubernetes service)|, requeuing$",
-            r"^apiserver was unable to write a |^timeout or abort while handling|^Error proxying data",
-            r"^Unable to authenticate the request",
-            r"^Error encountered while importing .*/\.cache\.json: ",  # an older k3s takes the cache for an archive
-        )
-    )
+# The steps that k3s repeats until they succeed (pkg/agent/config, pkg/agent/run.go, pkg/etcd, the kubelet's server.go).
+_RETRIES = re.compile(
+    r"^(?:Waiting to retrieve (?:agent|kube-proxy) configuration; server is not ready: "
+    r"|(?=Failed to validate connection to cluster|Waiting to retrieve etcd cluster member list"
+    r"|Waiting for other members to finish joining|Retrying etcd cluster join|Failed to start healthz server))(.+)"
 )
 
 # Errors of pods and clients say nothing about the node. A registry's "401 Unauthorized", or a server rejecting a
@@ -47,6 +35,9 @@ _OF_OTHERS = re.compile(
 # Kubernetes' own log (k8s.io/klog): severity and date, time, thread, place
 _KLOG = r"^{}\d{{4}} [\d:.]+ +\d+ [^]]+\] (.*)$"
 
+_OWN_LINE = re.compile(r'^[IWEF]\d{4} |level=\w+ msg="')
+_LAST_LINES = 3  # other threads may still log while one exits
+
 JOURNAL = LogParser(
     program="k3s",
     start=re.compile(r'msg="Starting k3s '),
@@ -54,11 +45,10 @@ JOURNAL = LogParser(
     is_up=re.compile(r"k3s (agent )?is up and running"),
     lines=MappingProxyType({"error": re.compile(_KLOG.format("E")), "fatal": re.compile(_KLOG.format("F"))}),
     last_words=re.compile(r'^Shutdown request received: "?(.*?)"?$'),
-    # Current releases log at level info why a node cannot join; v1.21 logged it as an error.
-    retries=re.compile(r"^Waiting to retrieve (?:agent|kube-proxy) configuration; server is not ready: (.+)"),
-    noise=_NOISE,
+    retries=_RETRIES,
+    progress=re.compile(r"^Running (containerd|kubelet|kube-proxy) |^Starting etcd to join "),
     foreign=_OF_OTHERS,
-    # Wording of k3s v1.19 to v1.35 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
+    # Wording of k3s v1.31 to v1.36 (pkg/clientaccess, pkg/agent/config, pkg/cluster, pkg/etcd) and of its kubelet.
     hopeless=MappingProxyType(
         {
             "401 Unauthorized": _FOREIGN,
@@ -66,9 +56,10 @@ JOURNAL = LogParser(
             "invalid token CA hash length": _MALFORMED,
             "invalid token format": _MALFORMED,
             "token CA hash does not match": "the join token belongs to another cluster than this server",
+            # A master also answers this while it cannot read the password's Secret (pkg/nodepassword).
             "Node password rejected": (
-                "another machine has joined under this node's name: delete that node from the cluster, "
-                "or give this machine another host name. After that deletion or a restore, wait ten minutes"
+                "a master rejects this node's password. If that lasts, another machine has joined under this node's "
+                "name: delete that node, or rename this machine. After that deletion or a restore, wait ten minutes"
             ),
             "different token": (
                 "the cluster's data was written with another token than the one given now: was it rotated? The new one "
@@ -108,3 +99,9 @@ _USED_DATABASE = (
 
 DATABASE_JOURNAL = replace(JOURNAL, hopeless=MappingProxyType({**JOURNAL.hopeless, "different token": _USED_DATABASE}))
 """For a server with an external database, which outlives a purge of the machines."""
+
+
+def last_lines(log: str) -> str:
+    """Return what k3s logged just before it ended. The kubelet exits after an error that it does not mark as fatal."""
+    own = [line for line in log.splitlines() if _OWN_LINE.search(line)]
+    return "\n".join(own[-_LAST_LINES:])

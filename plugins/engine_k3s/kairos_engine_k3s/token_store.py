@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from urllib.parse import urlsplit
 
-from kairos_core import Join, NodePlan, Role, SecretStr, ask_kubelet
+from kairos_core import EngineError, Join, NodePlan, Role, SecretStr, ask_kubelet
 from kairos_engine_k3s.launch import AGENT_TOKEN, MEMORY, Launch, token_of, with_token
-from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token, token_in
+from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
@@ -47,7 +50,9 @@ class TokenStore:
         if plan.role is Role.WORKER and plan.join:
             plan = replace(plan, join=replace(plan.join, server=self._workers_server(launch, before, plan.join)))
             launch = launch_of(plan)
-        found = self._read(launch, "token") if launch.is_server else ""
+        found = self.found(launch, before) if launch.is_server else ""
+        if found not in ("", before.found):
+            self._flush(launch)
         token = next_token(given, found, before)
         if plan.rejoin and password(token) == password(found):
             token = found  # the full token, so that k3s never sends it to another cluster when it rejoins
@@ -73,7 +78,7 @@ class TokenStore:
         if before.server in ("", join.server) or before.given != join.token.get_secret_value():
             return False
         try:
-            known = json.loads(self._disk.read(f"{launch.data_directory}/{_BALANCER}") or "")
+            known = json.loads(read_rewritten(self._disk, f"{launch.data_directory}/{_BALANCER}") or "")
             return known["ServerURL"] == before.server and urlsplit(join.server).netloc in known["ServerAddresses"]
         except (ValueError, KeyError, TypeError):
             return False
@@ -93,6 +98,16 @@ class TokenStore:
             return not tokens.found and (is_new or before.server != tokens.server)
         return is_new and not await ask_kubelet(launch.health_port)
 
+    def found(self, launch: Launch, memory: TokenState) -> str:
+        """Return the token in k3s' token file, or "" without that file. A damaged file counts as unchanged."""
+        text = read_rewritten(self._disk, f"{launch.data_directory}/server/token")
+        return "" if text is None else token_in(text) or memory.found
+
+    def _flush(self, launch: Launch) -> None:
+        """Write k3s' token file to the disk. If a power cut brought its old token back, that would count as newer."""
+        with suppress(OSError), self._disk.path(f"{launch.data_directory}/server/token").open("rb") as file:
+            os.fsync(file.fileno())
+
     def shared(self, found: str) -> str:
         """Return the join token to give to other nodes. `found` is the token in k3s' token file."""
         if found != self.current.found and password(found) == password(self.current.written):
@@ -102,17 +117,35 @@ class TokenStore:
     def agent_token(self, launch: Launch, cluster: str) -> SecretStr | None:
         """Return the k3s agent token, with which workers join, or None if it equals the server token.
 
-        k3s writes `agent-token` next to `token`, or as a link to it; releases from 2021 do neither. `cluster` is the
-        hash of the certificate authority.
+        k3s writes `agent-token` next to `token`, or as a link to it. If that file is missing or damaged, the token is
+        the one that k3s was given. `cluster` is the hash of the certificate authority.
         """
-        servers = self._read(launch, "token")
-        agents = self._read(launch, "agent-token")
-        if not agents:
-            secret = launch.environment.get(AGENT_TOKEN)
-            if secret is None or not secret.get_secret_value():
-                return None
-            return SecretStr(f"K10{cluster}::node:{secret.get_secret_value()}") if cluster else secret
-        return SecretStr(agents) if agents != servers else None
+        if agents := self._read(launch, "agent-token"):
+            return SecretStr(agents) if agents != self._read(launch, "token") else None
+        if secret := given_agent_token(self._disk, launch):
+            return SecretStr(f"K10{cluster}::node:{secret}" if cluster and not authority(secret) else secret)
+        return None
 
     def _read(self, launch: Launch, name: str) -> str:
-        return (self._disk.read(f"{launch.data_directory}/server/{name}") or "").strip()
+        return token_in(read_rewritten(self._disk, f"{launch.data_directory}/server/{name}") or "")
+
+
+def given_agent_token(disk: Disk, launch: Launch) -> str:
+    """Return the workers' token, from the source that k3s prefers. Source: k3s-io/k3s, pkg/cli/server/server.go."""
+    if (file := launch.agent_token_file) and (text := disk.read(file)):
+        return text.strip()
+    variable = launch.environment.get(AGENT_TOKEN)
+    return argument_value(launch.configured, "agent-token") or (variable.get_secret_value() if variable else "")
+
+
+def read_rewritten(disk: Disk, name: str) -> str | None:
+    """Like `Disk.read`, for a file that k3s rewrites at each start. If it is not text, it counts as empty."""
+    path = disk.path(name)
+    try:
+        return path.read_text()
+    except UnicodeDecodeError:
+        return ""
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise EngineError(f"cannot read {path}: {error}.") from None

@@ -58,6 +58,16 @@ def authority(token: str) -> str:
     return digest if token.startswith("K10") and separator and len(digest) == _LENGTH else ""
 
 
+def token_in(text: str) -> str:
+    """Return the token in the text of a token file, or "" if that is damaged.
+
+    k3s rewrites the file in place at each start, without a flush. So a power cut can leave a part of it, or zeros.
+    """
+    token = text.removesuffix("\n")
+    is_complete = text.endswith("\n") and token.isprintable() and authority(token) and password(token)
+    return token if is_complete else ""
+
+
 def next_token(given: str, found: str, memory: TokenState) -> str:
     """Choose the join token for the next k3s start. `given` comes from Kairos, and `found` from k3s' token file.
 

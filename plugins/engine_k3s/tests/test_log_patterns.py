@@ -116,21 +116,28 @@ def test_a_separate_error_field_is_appended_to_the_message() -> None:
     [
         _line("error", "Sending HTTP/1.1 503 response to 127.0.0.1:41000: runtime core not ready"),
         _line("error", "Failed to set sysctl: open /proc/sys/net/netfilter/nf_conntrack_max: permission denied"),
-        _line("error", "Remotedialer proxy error; reconnecting...") + ' error="websocket: close 1006"',
-        _line("error", "Error encountered while importing /data/agent/images/.cache.json: unhandled file type"),
-        'E1120 15:33:52.123456    1234 reflector.go:1] "Failed to watch" err="apiserver not ready" type="*v1.Pod"',
-        'E1120 15:33:52.123456    1234 controller.go:1] "Failed to ensure lease exists, will retry" err="not ready"',
-        'E1120 15:33:52.123456    1234 eviction_manager.go:1] "Eviction manager: failed to get summary stats" err="x"',
-        'E1120 15:33:52.123456    1234 pod_workers.go:1] "Error syncing pod, skipping" err="no image" pod="default/a"',
-        'E1225 18:47:03.307202      68 provider.go:415] "Partial failure issuing cadvisor.ContainerInfoV2"',
-        "E1225 18:41:18.454812      67 controller.go:156] Unable to remove old endpoints from kubernetes service: x",
-        "E1225 18:42:38.821376      67 node_controller.go:212] error syncing 'a': no node modifiers, requeuing",
-        "E1225 18:47:23.109658      68 writers.go:130] apiserver was unable to write a fallback JSON response: timeout",
-        'E1225 18:47:27.075340      68 wrap.go:54] timeout or abort while handling: GET "/apis/coordination.k8s.io"',
+        _line("error", "An error that only the next release will log"),
+        'E0105 15:33:52.123456    1234 reflector.go:1] "Failed to watch" err="apiserver not ready" type="*v1.Pod"',
+        'E0105 15:33:52.123456    1234 kubelet.go:1] "Unable to register mirror pod" node="a"',
+        'E0105 15:33:52.123456    1234 controller.go:1] "Unhandled Error" err="v1beta1.metrics.k8s.io failed"',
     ],
 )
-def test_harmless_k3s_errors_are_not_reported(line: str) -> None:
-    assert JOURNAL.last_complaint(f"{START}\n{line}") is None
+def test_an_ordinary_error_is_no_obstacle_and_hides_none(line: str) -> None:
+    assert JOURNAL.last_obstacle(f"{START}\n{line}") is None
+    assert JOURNAL.last_obstacle(f"{START}\n{REFUSED}\n{line}") == JOURNAL.last_complaint(f"{START}\n{REFUSED}")
+
+
+@pytest.mark.parametrize(
+    ("retry", "success"),
+    [
+        ("Failed to validate connection to cluster at https://10.1.0.2:6443: no route to host", "Running kubelet -v"),
+        ("Waiting to retrieve etcd cluster member list: timeout", "Starting etcd to join cluster with members [a]"),
+    ],
+)
+def test_a_retry_is_an_obstacle_until_k3s_gets_further(retry: str, success: str) -> None:
+    log = f"{START}\n{_line('info', retry)}"
+    assert JOURNAL.last_obstacle(log).message == f"k3s says: {retry}"
+    assert JOURNAL.last_obstacle(f"{log}\n{_line('info', success)}") is None
 
 
 @pytest.mark.parametrize(
@@ -180,7 +187,7 @@ def test_a_database_with_another_cluster_is_not_blamed_on_a_rotation() -> None:
 
 
 def test_an_archive_that_cannot_be_imported_is_reported() -> None:
-    line = _line("error", "Error encountered while importing /data/agent/images/shop.tar: unexpected EOF")
+    line = _line("error", "Failed to process image event: failed to import /data/agent/images/shop.tar: unexpected EOF")
     complaint = JOURNAL.last_complaint(f"{START}\n{line}")
     assert complaint
     assert "shop.tar: unexpected EOF" in complaint.message

@@ -100,6 +100,24 @@ async def test_a_master_stopped_after_a_rotation_starts_with_the_new_token(machi
     assert given(a) == "rotated-token"
 
 
+@pytest.mark.parametrize("rest", [b"", b"\0" * 5, b"\xff\n"])
+async def test_a_master_starts_after_a_power_cut_has_damaged_the_files_that_k3s_rewrites(
+    machine: Make, rest: bytes
+) -> None:
+    a = machine("a")
+    before, join = await begun(a)
+    service = await before.service()
+    assert service is not None
+    await service.stop()
+    for name in ("var/lib/rancher/k3s/server/token", "etc/rancher/k3s/k3s.yaml"):
+        (a.root / name).write_bytes((a.root / name).read_bytes()[:-5] + rest)
+    after = a.engine()
+    await after.apply(a.plan(Role.CLUSTER_INIT))
+    assert (await after.status()).join_token in (None, join.token)
+    assert (await reached(after, EngineState.READY)).join_token == join.token
+    assert given(a) == a.TOKEN
+
+
 async def test_a_k3s_that_dies_after_a_token_rotation_recovers(machine: Make) -> None:
     a = machine("a")
     engine, _ = await begun(a)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token
+from kairos_engine_k3s.tokens import TokenState, authority, next_token, password, shared_token, token_in
 
 HASH, OTHER = "a" * 64, "b" * 64
 
@@ -55,6 +55,15 @@ def test_other_nodes_get_the_join_token_that_k3s_will_use_at_its_next_start(
     found: str, memory: TokenState, token: str
 ) -> None:
     assert shared_token(found, memory) == token
+
+
+def test_only_a_complete_token_file_has_a_token() -> None:
+    text = f"{full('a password')}\n"
+    assert token_in(text) == full("a password")
+    for size in range(len(text)):
+        assert token_in(text[:size]) == ""
+        assert token_in(text[:size].ljust(len(text), "\0")) == ""
+    assert token_in(text.replace("pass", "\0" * 4)) == ""
 
 
 def test_the_saved_token_state_is_restored_unless_it_is_damaged() -> None:

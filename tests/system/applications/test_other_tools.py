@@ -111,8 +111,8 @@ async def drain_for_maintenance(cluster, monkeypatch):
     assert "default/db-0 has the disruption budget db" in plan
     assert "default/db-0 may take 30 min to stop" in plan
 
-    async def on_laptop(*argv, timeout):
-        done = await cluster.laptop.run(*argv, check=False, timeout=timeout)
+    async def on_laptop(*argv, timeout, variables):
+        done = await cluster.laptop.run(*argv, env=variables, check=False, timeout=timeout)
         return done.code, done.stdout, done.stderr
 
     monkeypatch.setattr(drain, "complete_program", on_laptop)
