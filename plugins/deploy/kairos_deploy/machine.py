@@ -151,6 +151,10 @@ class Machine:
     async def refresh_status(self) -> None:
         self.status = AgentStatus.parse(Facts(await self.ssh.step("status", timeout=STATUS_TIMEOUT)).get("status"))
 
+    async def is_importing_images(self) -> bool:
+        """Return True while k3s reads an archive of images. Raises DeployError."""
+        return Facts(await self.ssh.step("image_import", timeout=STATUS_TIMEOUT)).has("import")
+
     @property
     def is_local(self) -> bool:
         """Whether this is the machine on which `kairos deploy` runs."""

@@ -47,6 +47,7 @@ PATIENCE = {
     Cause.ERROR: 180.0,  # on a slow machine, the first pods fail until the pod network is up
     Cause.PROBE: 180.0,
     Cause.STARTING: math.inf,
+    Cause.IMPORT: math.inf,
     Cause.UNSCHEDULED: 300.0,
     Cause.ABSENT: 60.0,
     Cause.NODE: 300.0,
@@ -61,7 +62,8 @@ USUAL_FOR = 30.0
 """Seconds for which the reason of a usual obstacle is not shown. The first pods of every cluster fail at first."""
 
 _USUAL = (Cause.ERROR, Cause.PROBE, Cause.STARTING, Cause.UNSCHEDULED, Cause.NODE, Cause.NO_ANSWER)
-_RETRIED = (Cause.RATE_LIMIT, Cause.IMAGE, Cause.DENIED, Cause.ERROR)
+_PULL = (Cause.RATE_LIMIT, Cause.IMAGE)
+_RETRIED = (*_PULL, Cause.DENIED, Cause.ERROR)
 
 _SELECTOR = "=".join(LABEL)
 _PODS = f"-n {NAMESPACE} -l {_SELECTOR}"
@@ -73,6 +75,7 @@ _FIXES = {
         f"the master, and read its log: kubectl logs {_PODS}"
     ),
     Cause.STARTING: f"on a slow machine or line, add a longer --timeout. See: kubectl describe pods {_PODS}",
+    Cause.IMPORT: "on a slow disk, such as an SD card, add a longer --timeout",
     Cause.UNSCHEDULED: "make sure that a node is online, and has free memory and disk space: kubectl describe nodes",
     Cause.NODE: "start that machine if it is off. Otherwise read the Node's conditions: kubectl describe nodes",
 }
@@ -138,12 +141,23 @@ class Observation:
             view = await _read_view(self._client)
             self._nodes = view.nodes
             lacks_pod_network = any(machine.status.lacks_pod_network for machine in self._machines)
-            return self._find_unready_node() or find_dns_obstacle(view, lacks_pod_network=lacks_pod_network)
+            obstacle = self._find_unready_node() or find_dns_obstacle(view, lacks_pod_network=lacks_pod_network)
         except KairosError as error:
             self._client = None  # a restarted bridge may have another port
             return Obstacle(Cause.NO_ANSWER, str(error))
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             return Obstacle(Cause.NO_ANSWER, f"it has sent an invalid object: {error!r}")
+        if obstacle and obstacle.cause in _PULL and await self._is_importing(obstacle.node):
+            return Obstacle(Cause.IMPORT, f"k3s on {obstacle.node} is still importing its images", obstacle.node)
+        return obstacle
+
+    async def _is_importing(self, node: str) -> bool:
+        """k3s starts the kubelet without waiting for its last archive. Source: k3s, pkg/agent/containerd/watcher.go."""
+        for machine in self._machines_with(node):
+            with suppress(KairosError):
+                if await machine.is_importing_images():
+                    return True
+        return False
 
     def _connect(self) -> KubernetesClient:
         with closing(ApiClient(self._bridge.api)) as agent:
@@ -181,7 +195,7 @@ class Observation:
         return "\n".join([*lines, "Then run this command again."])
 
     def _fix(self, obstacle: Obstacle) -> str:
-        if obstacle.cause not in (Cause.RATE_LIMIT, Cause.IMAGE):
+        if obstacle.cause not in _PULL:
             return _FIXES[obstacle.cause]
         if obstacle.cause is Cause.RATE_LIMIT:
             fix = f"the registry of {obstacle.image} limits anonymous pulls, as Docker Hub does. Wait, or log in to it"

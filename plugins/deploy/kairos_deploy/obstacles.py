@@ -44,6 +44,7 @@ class Cause(IntEnum):
     ERROR = auto()
     PROBE = auto()  # the pod runs, but is not ready
     STARTING = auto()  # Kubernetes reports no error, and may be pulling the image
+    IMPORT = auto()  # a pull has failed, but k3s is still importing its images
     UNSCHEDULED = auto()
     ABSENT = auto()  # k3s has yet to create the Deployment
     CHOICE = auto()  # the pod waits for the user

@@ -192,6 +192,13 @@ read_file() {
 
 status() { say status "$(installed_kairos status --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
 
+# k3s keeps an archive of images open while it imports it. The directory of the archives may be a link.
+image_import() {
+    archive='-> .*/(agent/images/|k3s-airgap-images-).*\.t(ar|bz|gz|zst)'
+    # shellcheck disable=SC2010 # one ls reads all links
+    if ls -l /proc/[0-9]*/fd 2>/dev/null | grep -Eq -e "$archive"; then say has import; fi
+}
+
 # findings KAIROS [OPTION...]: the doctor's findings on this machine. Kairos 0.2.0 lacks the option, and reports none.
 findings() {
     program=$1 && shift

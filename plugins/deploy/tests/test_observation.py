@@ -1,7 +1,10 @@
 """A deployment waits for its Nodes and its DNS pod. The fake API server has no controllers, so the tests play them."""
 
 import json
+import os
+import subprocess
 import time
+from importlib.resources import files
 from types import SimpleNamespace
 
 import pytest
@@ -62,8 +65,11 @@ class Scene:
         self.pod_age = 0.0
         self.due = {}
         self.has_cluster = False
+        self.imports_until = 0.0
 
-    async def examine(self, _step, timeout):
+    async def examine(self, step, timeout):
+        if step == "image_import":
+            return [("has", "import")] if self.now < self.imports_until else []
         return [("findings", json.dumps(self.findings))]
 
     async def pause(self, _seconds):
@@ -169,6 +175,48 @@ async def test_a_failing_dns_pod_fails_the_deployment_with_its_reason_and_a_fix(
     assert [each for each in words if each not in message] == []
     assert "\x1b" not in message
     assert scene.now == seconds + STEP
+
+
+@pytest.mark.parametrize(
+    "state", [(BACK_OFF,), (CREATING, ("FailedCreatePodSandBox", NO_PAUSE))], ids=("image", "sandbox")
+)
+async def test_a_pull_may_fail_for_as_long_as_k3s_imports_its_images_and_a_little_longer(scene, state, capsys):
+    await scene.add_dns(*state)
+    scene.imports_until = 600
+    scene.due = {660: lambda: scene.set_status(READY)}
+    await scene.wait()
+    assert capsys.readouterr().out.startswith("Waiting for the cluster's DNS: k3s on node-1 is still importing")
+
+
+async def test_an_import_that_outlasts_the_timeout_gets_no_advice_to_send_the_images(scene):
+    await scene.add_dns(BACK_OFF)
+    scene.imports_until = 9000
+    message = await scene.failure()
+    assert "still importing" in message
+    assert "a longer --timeout" in message
+    assert "--images" not in message
+
+
+async def test_an_image_that_is_missing_after_the_import_fails_the_deployment(scene):
+    await scene.add_dns(BACK_OFF)
+    scene.imports_until = 300
+    assert f"cannot pull {IMAGE}" in await scene.failure()
+    assert scene.now == 300 + 90 + STEP
+
+
+@pytest.mark.parametrize("name", ["agent/images/shop.tar", "usb/k3s-airgap-images-arm64.tar.zst"])
+def test_a_machine_reports_an_import_while_the_archive_is_open(tmp_path, name):
+    # Only this process counts, because a k3s of another test may be importing its images.
+    script = files("kairos_deploy").joinpath("remote.sh").read_text().replace("/proc/[0-9]*/", f"/proc/{os.getpid()}/")
+
+    def ask():
+        return subprocess.check_output(["sh", "-s"], input=f"{script}\nimage_import", text=True)
+
+    archive = tmp_path / name
+    archive.parent.mkdir(parents=True)
+    with archive.open("w"):
+        assert ask() == "kairos:has=import\n"
+    assert ask() == ""
 
 
 async def test_only_k3s_is_advised_to_send_its_images(scene):
