@@ -69,6 +69,6 @@ class Laptop:
         file.touch(0o600)
         file.write_text(minimal_config(token))
 
-    async def run(self, *command: str, check: bool = True) -> Output:
+    async def run(self, *command: str, check: bool = True, timeout: float = 2 * TIMEOUT) -> Output:
         """Run a command as the laptop's user. Raises LabError."""
-        return await self.machine.run(*command, check=check, env=_ENVIRONMENT, timeout=2 * TIMEOUT)
+        return await self.machine.run(*command, check=check, env=_ENVIRONMENT, timeout=timeout)

@@ -19,7 +19,7 @@ from kairos_testing.kubernetes import (
 )
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import AnyDistribution
-from kairos_testing.lab import ForkServer, Lab, Machine
+from kairos_testing.lab import ForkServer, Lab, LabError, Machine
 from kairos_testing.lab.link import ipv4_of
 
 TIMEOUT = 400.0
@@ -111,6 +111,20 @@ async def logs_on_failure(lab: Lab) -> AsyncIterator[None]:
         for log in sorted(lab.directory.glob("*/log/kairos.log")):
             lines = log.read_text(errors="replace").splitlines()[-100:]
             print(f"--- {log.relative_to(lab.directory)}", *lines, sep="\n")
+        raise
+
+
+@asynccontextmanager
+async def pods_on_failure(kubectl: Kubectl) -> AsyncIterator[None]:
+    """Print the nodes, the pods and the warnings of Kubernetes for the report of a failed test."""
+    try:
+        yield
+    except Exception:
+        for what in (("nodes,pods", "--output=wide"), ("events", "--field-selector=type=Warning")):
+            try:
+                print(await kubectl.run("get", "--all-namespaces", *what))
+            except LabError as error:
+                print(error)
         raise
 
 
