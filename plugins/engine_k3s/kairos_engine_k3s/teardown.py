@@ -1,4 +1,4 @@
-"""Removes k3s' containers, mounts, interfaces, firewall chains and data from this machine.
+"""Removes k3s' containers, mounts, cgroups, interfaces, firewall chains and data from this machine.
 
 Source: k3s-killall.sh and k3s-uninstall.sh, which k3s' install.sh writes.
 
@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
 from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE, IMPORTS
+from kairos_engine_k3s.pod_cgroups import remove_pod_cgroups
 from kairos_sdk.engine.foreign import find_neighbor
 from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
@@ -126,6 +127,7 @@ async def _remove_pods(root: Path, data: Path, programs: Sequence[Path]) -> None
             await asyncio.to_thread(delete_chains, CHAINS, [each / "current/bin/aux" for each in programs])
         except OperationError as error:  # the cluster's keys must still be deleted
             _log.warning("cannot delete the firewall rules of Kubernetes: %s. Reboot to clear them", error)
+    await remove_pod_cgroups(root)
     cni = root / "var/lib/cni"
     directories = _without_links(root / name for name in DIRECTORIES)
     own_disks = [*directories, root / "var/lib/kubelet/pods"]
