@@ -16,7 +16,7 @@ from kairos_core.host.redaction import (  # noqa: F401 - released names
 )
 from kairos_core.model import EngineState, EngineStatus
 
-__all__ = ["LogParser", "is_same_message", "without_log_error"]
+__all__ = ["LogError", "LogParser", "is_same_message", "without_log_error"]
 
 START_MARK = "--- Kairos starts "
 """The line that the child process supervisor writes into the log before each start of a service."""
