@@ -1,7 +1,7 @@
 """Pods of a real Kubernetes reach each other over IPv6 through the VPN.
 
-The kubeadm plugin has no dual stack, and the k3s that tests can get has no IPv6 in its flannel. So the test is the
-user's own pod network: the CNI plugins bridge and host-local, and a VXLAN device as flannel makes it for IPv6.
+The kubeadm plugin has no dual stack, so the test is the user's own pod network: the CNI plugins bridge and host-local,
+and a VXLAN device as flannel makes it for IPv6. test_unusual_k3s.py runs k3s' flannel.
 """
 
 import asyncio
