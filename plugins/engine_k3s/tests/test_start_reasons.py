@@ -3,11 +3,9 @@
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from kairos_engine_k3s import health, removal
+from kairos_engine_k3s import health
 from kairos_engine_k3s.launch import HOME, Launch
 
-from kairos_core import EngineError
-from kairos_sdk.engine.health import ServerHealth
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
@@ -27,9 +25,9 @@ class Start:
     def log(self, level, message):
         self.lines.append(f'time="2027-01-05T15:33:52Z" level={level} msg="{message}"')
 
-    async def message(self, after=0.0, service="k3s-agent"):
+    async def message(self, after=0.0):
         self.clock.return_value += after
-        return (await self.checker.status(Launch(service, ("agent",), {}))).message
+        return (await self.checker.status(Launch("k3s-agent", ("agent",), {}))).message
 
 
 @pytest.fixture
@@ -69,14 +67,3 @@ async def test_an_exit_is_blamed_only_on_an_error_just_before_it(start):
     for _ in range(9):
         start.log("info", "all is well")
     assert await start.message() == "k3s has ended"
-
-
-@pytest.mark.parametrize(
-    ("members", "has_hint"), [([["a"]], False), (EngineError("slow"), False), ([["a", "b"]], True)]
-)
-async def test_only_an_etcd_with_several_members_is_said_to_need_a_majority(start, monkeypatch, members, has_hint):
-    monkeypatch.setattr(start.checker, "_credentials", Mock(return_value="a kubeconfig"))
-    monkeypatch.setattr(health, "server_health", AsyncMock(return_value=ServerHealth("no etcd", lacks_etcd=True)))
-    monkeypatch.setattr(health, "etcd_credentials", Mock(return_value=["ca", "certificate", "key"]))
-    monkeypatch.setattr(removal.Etcd, "list_members", AsyncMock(side_effect=members))
-    assert ("more than half of the masters" in await start.message(service="k3s")) is has_hint

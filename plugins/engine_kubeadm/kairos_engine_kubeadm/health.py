@@ -82,7 +82,9 @@ class Health:
         server = await server_health(admin)
         trouble = server.trouble or (await self._elastic_ip.trouble(admin, endpoint) if endpoint else "")
         if server.lacks_etcd:
-            trouble += ", which needs more than half of the masters"
+            from kairos_sdk.engine.quorum_hint import quorum_hint  # noqa: PLC0415 - rarely needed
+
+            trouble += await quorum_hint([self._disk.path(name) for name in paths.ETCD_CLIENT])
         if trouble:
             return EngineStatus(EngineState.STARTING, trouble)
         status = await self._node_status(work, "this master serves the cluster")
