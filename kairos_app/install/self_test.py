@@ -6,7 +6,8 @@ import asyncio
 import pkgutil
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 
@@ -16,12 +17,14 @@ from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring, NetworkKey
 from kairos_core.crypto.token import Token, format_token, new_token
-from kairos_core.errors import PluginError, TransportError
+from kairos_core.errors import EngineError, KairosError, PluginError, TransportError
 from kairos_core.interfaces import Stream, Transport, TransportHost
+from kairos_core.interfaces.engine import Engine
 from kairos_core.model import Address
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS, OWN_PLUGINS
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
+from kairos_sdk.engine.supported_versions import UPGRADE_FIRST
 
 _TIMEOUT = 60.0
 _NOT_IMPORTED = ("__main__", "kairos_core.testing", "kairos_core.system.windows")
@@ -40,6 +43,9 @@ def self_test() -> Iterator[str]:
     yield f"loaded {len({record.plugin for record in plugins.records})} plugins"
     if tree := running_tree():
         yield f"imported {_import_all(tree)} modules"
+    for offer in plugins.offers(Kind.ENGINE).values():
+        if problem := asyncio.run(_version_problem(offer.create)):
+            raise EngineError(f"{problem}, which this machine runs. {UPGRADE_FIRST}")
     try:
         asyncio.run(asyncio.wait_for(_exchange(plugins), _TIMEOUT))
     except TimeoutError:
@@ -47,6 +53,18 @@ def self_test() -> Iterator[str]:
             "the self-test's TLS connection to 127.0.0.1 timed out. Check that the firewall allows loopback."
         ) from None
     yield "opened a TLS stream"
+
+
+async def _version_problem(create: Callable[[], Engine]) -> str:
+    """Return why an engine does not support the Kubernetes that it has set up here, or "".
+
+    An older Kairos runs this test before it switches to this one, and does not know that limit.
+    """
+    with suppress(KairosError, OSError):  # as without root, or if the engine needs settings
+        engine = create()
+        if (upgrader := engine.upgrader()) and await engine.service():
+            return upgrader.version_problem(await upgrader.installed() or "")
+    return ""
 
 
 def _import_all(tree: Path) -> int:

@@ -59,6 +59,13 @@ class Upgrader(ABC):
     def release_name(self, version: str) -> str:
         """Return the full name of a release, such as v1.34.3+k3s1 for 1.34.3. Needs no installed engine."""
 
+    def version_problem(self, version: str) -> str:
+        """Return why Kairos does not support a release, without advice; otherwise "". Needs no installed engine.
+
+        Nothing installs such a release. One that already runs must keep running.
+        """
+        return ""
+
     def channel_release(self, channel: str, mirror: str = "") -> str:
         """Look up the newest release of a channel, such as stable or v1.34. Blocks, and needs no installed engine.
 

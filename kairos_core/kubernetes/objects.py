@@ -73,7 +73,7 @@ class ClusterObjects:
             path = f"{path_of(kind)}?{urlencode(query)}"
             page = await self._request("GET", path, accept=NAMES if only_metadata else JSON)
             if page is None:
-                raise EngineError(f"the cluster has no {kind} at {path_of(kind)}. Kubernetes 1.21 or later is needed")
+                raise EngineError(f"the cluster has no {kind} at {path_of(kind)}")
             objects += [{**item, "kind": kind} for item in page.get("items") or ()]
             if not (position := (page.get("metadata") or {}).get("continue")):
                 return objects

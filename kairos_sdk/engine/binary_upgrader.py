@@ -172,6 +172,8 @@ class BinaryUpgrader(Upgrader):
 
     async def stage(self, version: str, files: Mapping[str, Path]) -> None:
         await self._refuse_foreign()
+        if (problem := self.version_problem(version)) and version != await self._working_version():
+            raise EngineError(f"{problem}. Choose a newer version.")
         with datastore_errors(f"store {self.engine} {version}"):
             await self._check_cgroups(version)
             await finish_in_thread(self._copy, version, files, await self._working_version())

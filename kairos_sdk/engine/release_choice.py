@@ -82,6 +82,16 @@ class ReleaseChooser:
         Without one, that is the release of the directory `place`. Otherwise it is the newest among the `known` ones
         and the version in the settings, and only then that of a channel, which may have moved on.
         """
+        choice = self._choice(requested, known)
+        if problem := self._upgrader.version_problem(choice.version):
+            origin = f", which {choice.origin} has" if choice.origin else ""
+            raise OperationError(
+                f"{problem}{origin}. Choose a newer version. To take an older cluster there, one minor version at a "
+                "time, use the Kairos that its machines have now."
+            )
+        return choice
+
+    def _choice(self, requested: str | None, known: Iterable[str]) -> Choice:
         if requested:
             return self._resolve(requested)
         if self.is_named:

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["read_from_pod", "run_in_pod"]
 
 PROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
-"""Version 5 needs Kubernetes 1.30. Versions before 4 do not report the exit code."""
+"""An API server may have version 5 turned off. Versions before 4 do not report the exit code."""
 
 PIECE = 1 << 15
 """Bytes that are read at once."""

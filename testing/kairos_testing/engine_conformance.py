@@ -173,7 +173,7 @@ class Conformance:
         for _ in range(2):  # a kubelet that has just started registers its node, but only once
             code, answer = await request("DELETE")
             assert code in (200, NO_ANSWER), f"the kubeconfig must be an administrator's: {code} {answer}"
-            # k3s v1.21 does not remove its own etcd member, so its finalizer would keep the node.
+            # k3s does not remove its own etcd member, so its finalizer would keep the node.
             if '"deletionTimestamp"' in (await request("GET"))[1]:
                 await request("PATCH", '{"metadata": {"finalizers": null}}')
             status = await self.make().status()

@@ -41,6 +41,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
+from kairos_deploy.supported_versions import refuse_old_members
 from kairos_deploy.updates import find_rejection, in_update_order, rejection_error, wait_for_restart
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
@@ -132,10 +133,7 @@ class Deployment:
             await bridge.start()
             await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
-            if not has_cluster:
-                remember_version(config.summary.network, config.summary.network_id, "")
-            if not has_cluster and (saved := rebuild_source(config, {each.facts.arch for each in self._machines})):
-                self._k3s_choices = replace(self._k3s_choices, source=saved)
+            await self._prepare_version(config, bridge, has_cluster=has_cluster)
             await check_ip_versions(self._machines, config, bridge, has_cluster=has_cluster)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
@@ -235,6 +233,9 @@ class Deployment:
         """A machine that only lacks k3s keeps its Kairos, as the other machines do."""
         return self._options.update or machine in self._blank
 
+    def _gets_other_kairos(self, machine: Machine) -> bool:
+        return self._gets_kairos(machine) and machine.facts.get("build") != self._kairos.build_for(machine)
+
     async def _create_config(self, choices: Choices) -> ConfigFile:
         if choices.engine in (None, "k3s"):
             choices = replace(choices, k3s_version=await choose_version(self._machines, choices, None))
@@ -279,6 +280,16 @@ class Deployment:
                 return False
             await asyncio.sleep(0.2)
         return True
+
+    async def _prepare_version(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> None:
+        """Check the Kubernetes of an existing cluster. A new one gets that of the cluster which it rebuilds, if any."""
+        if has_cluster:
+            if config.summary.engine == "k3s" and any(map(self._gets_other_kairos, self._machines)):
+                await refuse_old_members(self._machines, bridge)
+            return
+        remember_version(config.summary.network, config.summary.network_id, "")
+        if saved := rebuild_source(config, {each.facts.arch for each in self._machines}):
+            self._k3s_choices = replace(self._k3s_choices, source=saved)
 
     async def _pin_k3s(self, config: ConfigFile, *, has_cluster: bool) -> ConfigFile:
         is_open = config.summary.engine == "k3s" and not any(map(config.install_setting, ("version", "source")))

@@ -34,6 +34,8 @@ async def choose_version(
     if choices.k3s_version or (choices.source and not (nodes or has_cluster)):
         return await choices.choose_k3s(config)
     versions = {machine.facts.get("k3s") for machine in nodes or machines}
+    if nodes or not has_cluster:
+        _refuse_old(nodes or machines)
     if len(versions) == 1 and RELEASE.fullmatch(version := min(versions)) and (nodes or not has_cluster):
         return version
     if all(machine.facts.get("program.k3s") for machine in machines):
@@ -44,6 +46,14 @@ async def choose_version(
             "the masters' version (see kubectl get nodes) with --k3s-version."
         )
     return await choices.choose_k3s(config)
+
+
+def _refuse_old(machines: Sequence[Machine]) -> None:
+    for machine in machines:
+        if problem := k3s_upgrader().version_problem(machine.facts.get("k3s")):
+            advice = "Upgrade it" if machine.facts.get("kubernetes") else "Remove that file, or add --k3s-version"
+            place = f"{machine.facts.get('program.k3s') or 'k3s'} on {machine.name}"
+            raise DeployError(printable(f"nothing was changed, because {problem}, which {place} is. {advice}."))
 
 
 class K3sSupply:
@@ -80,6 +90,8 @@ class K3sSupply:
             machine.say("warning: gets neither Kubernetes nor images from the directory, because it has its own")
         if not version or (facts.get("k3s") == version and not self._always_bring):
             return False
+        if problem := k3s_upgrader().version_problem(version):
+            raise DeployError(f"{problem}. Set k3s.install.version in the cluster's file to a newer version.")
         if facts.get("k3s") not in (version, self._pinned) and facts.get("program.k3s") not in ("", REPLACEABLE):
             raise DeployError(
                 f"{facts.get('program.k3s')} is k3s {facts.get('k3s')}, not {version}, and Kairos does not replace "

@@ -101,9 +101,9 @@ def test_an_invalid_agent_status_is_parsed_as_an_empty_status(text: str) -> None
 
 async def test_without_a_pinned_k3s_version_deploy_uses_the_version_of_the_existing_nodes() -> None:
     node, new = (Machine(Connection(name, Path(name)), 4) for name in ("node", "new"))
-    node.facts = Facts([("kubernetes", "/etc/init.d/k3s"), ("k3s", "v1.30.1+k3s1")])
+    node.facts = Facts([("kubernetes", "/etc/init.d/k3s"), ("k3s", "v1.31.1+k3s1")])
     choices = Choices(k3s_channel_url="file:///nonexistent")
-    assert await choose_version([node, new], choices, CONFIG, has_cluster=True) == "v1.30.1+k3s1"
+    assert await choose_version([node, new], choices, CONFIG, has_cluster=True) == "v1.31.1+k3s1"
     with pytest.raises(DeployError, match="pins no k3s version"):
         await choose_version([new], choices, CONFIG, has_cluster=True)
 

@@ -81,10 +81,10 @@ def test_init_never_overwrites_an_existing_config_file() -> None:
 
 
 def test_init_saves_its_options_without_contacting_the_k3s_release_server(mirror: Releases) -> None:
-    init("--nodes=300", "--masters=5", "--name=edge", "--dns", "--k3s-version=v1.30.1+k3s2")
+    init("--nodes=300", "--masters=5", "--name=edge", "--dns", "--k3s-version=v1.31.1+k3s2")
     config = written()
     assert (config.summary.quorum, config.summary.masters, config.summary.network_id) == (151, 5, "edge")
-    assert (config.summary.dns, config.install_setting("version"), mirror.asked) == (True, "v1.30.1+k3s2", [])
+    assert (config.summary.dns, config.install_setting("version"), mirror.asked) == (True, "v1.31.1+k3s2", [])
     assert "--cluster-cidr=" in config.text
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import platform
 import threading
 import time
@@ -33,9 +34,11 @@ from kairos_engine_k3s.release import (
     channel_url,
     checked_version,
     parse_sums,
+    version_problem,
 )
 from kairos_engine_k3s.settings import Install
 from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_sdk.engine.etcd_versions import etcd_step_problem
 from kairos_sdk.host.blocking import finish_in_thread, in_thread
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.definition import File
@@ -49,6 +52,8 @@ if TYPE_CHECKING:
 
 AGAIN = 600.0
 """Seconds until a rejected file is tried again. The engine is applied every 10 s, and each attempt would cost 70 MB."""
+
+REPLACE_OLD = "replace or remove that file, or use an OS image with a newer k3s"
 
 _log = logging.getLogger(__name__)
 
@@ -93,9 +98,27 @@ class Installer:
             return installed
         return self._install.version or installed
 
+    async def check_etcd(self) -> None:
+        """Raise EngineError if `install.version` would bring an etcd that must not get this machine's data."""
+        if not self._install.version or not await asyncio.to_thread(self.upgrader.has_etcd):
+            return
+        installed = await self.upgrader.installed() or ""
+        if problem := etcd_step_problem(self.upgrader.etcd_versions, installed, self.version_to_run(installed) or ""):
+            raise EngineError(f"set k3s.install.version back on this machine, because {problem}")
+
+    def has_run(self) -> bool:
+        """Return True if k3s has run on this machine. Its data outlasts a lost record. Blocks. Raises EngineError."""
+        traces = (self._disk.path(f"{DATA_DIRECTORY}/{name}") for name in ("server/db", "agent/kubelet.kubeconfig"))
+        return bool(self._disk.state().service) or any(map(os.path.exists, traces))
+
     async def provide_program(self) -> str:
-        """Install or replace k3s if needed, and return its path. Raises EngineError."""
+        """Install or replace k3s if needed, and return its path. Raises EngineError.
+
+        A k3s that is too old is neither installed nor started for the first time. One that has run keeps running.
+        """
         program = await self._find_or_install()
+        if not await asyncio.to_thread(self.has_run) and (problem := version_problem(await program_version(program))):
+            raise EngineError(f"{problem}, which {program} is. To fix it: {REPLACE_OLD}.")
         if self._disk.read(VERSION_SETTING) != self._install.version:
             with suppress(EngineError):  # a full disk must not stop k3s
                 await finish_in_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
@@ -123,6 +146,7 @@ class Installer:
             return found
         if found is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
+        _refuse_old(install.version, "which k3s.install.version names")
         source = await asyncio.to_thread(program_in, install.source, self._assets)
         if source is not None:
             return await self._copied(source)
@@ -185,6 +209,7 @@ class Installer:
 
     async def _downloaded(self) -> str:
         version = self._install.version or self._cluster_version() or await in_thread(self._channel_version)
+        _refuse_old(version, "which the masters or the channel have")
         url = asset_url(self._install.url or RELEASES, version, self._assets.program)
         draft = self._disk.path(PROGRAM).with_name(f".k3s.{version}.part")
         with self._with_backoff(url):
@@ -232,6 +257,8 @@ class Installer:
             reported = await self._version_of(draft, origin)
             if version and reported != version:
                 raise InvalidReleaseError(f"{origin} is k3s {reported}, not {version}. Check the k3s.install settings.")
+            if problem := version_problem(reported):
+                raise InvalidReleaseError(f"{problem}, which {origin} is. Put a newer k3s there.")
         except InvalidReleaseError:
             await asyncio.to_thread(draft.unlink, missing_ok=True)
             raise
@@ -257,6 +284,11 @@ class Installer:
             reason = f"{error} The next try is after {AGAIN / 60:.0f} minutes, or when the agent starts."
             self._refused[what] = time.monotonic() + AGAIN, reason
             raise InvalidReleaseError(reason) from None
+
+
+def _refuse_old(version: str, origin: str) -> None:
+    if problem := version_problem(version):
+        raise EngineError(f"{problem}, {origin}. Set k3s.install.version to a newer one, and restart the agent.")
 
 
 def _signature(file: Path) -> str:

@@ -5,7 +5,7 @@ emptied, and stays empty until k3s is removed.
 
 Each master deploys all its files at startup, and later those that change. So the objects are gone when the last master
 has emptied the file. A master that was offline may recreate them at startup, until its agent empties its file.
-Source: k3s-io/k3s, pkg/deploy/controller.go; k3s#5560 (v1.22.10, v1.23.7, v1.24.1 and later: an emptied file deletes).
+Source: k3s-io/k3s, pkg/deploy/controller.go; k3s#5560.
 """
 
 from __future__ import annotations

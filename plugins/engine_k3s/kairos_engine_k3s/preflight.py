@@ -12,6 +12,7 @@ import platform
 import re
 import shlex
 from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from itertools import chain
 from pathlib import Path
 
@@ -19,10 +20,12 @@ from kairos_core import EngineError, Finding, Severity, keep_old_names
 from kairos_core.model import Command
 from kairos_engine_k3s.airgap import program_in
 from kairos_engine_k3s.arguments import CRITICAL, REMOVED, component_value
+from kairos_engine_k3s.binary import program_version_sync
 from kairos_engine_k3s.dual_stack import families_of, is_network
+from kairos_engine_k3s.installer import REPLACE_OLD, Installer
 from kairos_engine_k3s.launch import AGENT_TOKEN, Launch
 from kairos_engine_k3s.registries import REGISTRIES
-from kairos_engine_k3s.release import assets_of
+from kairos_engine_k3s.release import assets_of, version_problem
 from kairos_engine_k3s.settings import Install
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.host.files import read_or_empty
@@ -54,6 +57,14 @@ def examine(root: Path, program: str | None, *, installs: bool) -> Iterator[Find
         yield Finding("k3s", Severity.OK, program or "will be installed at the first start")
     yield from check_kernel(root, _MODULES)
     yield from examine_host(root, program)
+
+
+def examine_version(installer: Installer, program: str | None) -> Iterator[Finding]:
+    """Yield a finding if the installed k3s is too old for a first start, and no setting replaces it."""
+    with suppress(EngineError):  # as without root
+        installed = program_version_sync(program) if program and not installer.has_run() else ""
+        if installer.version_to_run(installed) == installed and (problem := version_problem(installed)):
+            yield Finding("k3s", Severity.WRONG, f"{problem}, which {program} is", REPLACE_OLD, code="k3s-too-old")
 
 
 def examine_source(install: Install) -> Iterator[Finding]:

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from urllib.parse import quote, unquote, urlsplit
 
 from kairos_core import keep_old_names
-from kairos_sdk.engine.release_names import release_name
+from kairos_sdk.engine.release_names import release_name, release_order
 from kairos_sdk.host.checksums import parse_checksums
 
 keep_old_names(__name__)
@@ -19,6 +19,10 @@ keep_old_names(__name__)
 RELEASES = "https://github.com/k3s-io/k3s/releases/download"
 CHANNELS = "https://update.k3s.io/v1-release/channels"
 FIRST_BUILD = "k3s1"
+
+OLDEST_MINOR = 31
+"""Kairos supports k3s from this minor version of Kubernetes on."""
+
 STABLE = "stable"
 """The channel used if a mirror is configured without a version, as in install.sh."""
 
@@ -96,6 +100,13 @@ def parse_channel(answer: str) -> str | None:
 def parse_version(output: str) -> str:
     """Extract the version number from `k3s --version` output such as `v1.31.4+k3s1 (a562d090)`."""
     return (output.split() or [""])[0]
+
+
+def version_problem(version: str) -> str:
+    """Return why Kairos does not support this k3s, or "". A build of the user's own may name no release."""
+    if () < release_order(version) < (1, OLDEST_MINOR):
+        return f"Kairos supports k3s from 1.{OLDEST_MINOR} on, but not {parse_version(version)}"
+    return ""
 
 
 def checked_version(value: str) -> str:

@@ -79,7 +79,7 @@ async def remove_node(kubectl: Kubectl, etcd: Etcd | None, name: str) -> None:
         return
     own = node.addresses if node and node.is_control_plane else ()
     if remaining := [each for each in await etcd.list_members() if _belongs_to(each, name, own)]:
-        in_use = await kubectl.node_addresses()  # an older k3s uses the host name, which two machines may share
+        in_use = await kubectl.node_addresses()  # a member may be named after a host name that two machines share
         for member in (each for each in remaining if each.hosts.isdisjoint(in_use)):
             _log.warning("removing %s from etcd, which has outlived its Node", member.name or name)
             await etcd.remove(member)

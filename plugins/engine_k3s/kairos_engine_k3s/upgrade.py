@@ -24,6 +24,7 @@ from kairos_engine_k3s.release import (
     checked_mirror_url,
     checked_version,
     parse_version,
+    version_problem,
 )
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.errors import disk_errors
@@ -74,6 +75,9 @@ class K3sUpgrader(BinaryUpgrader):
             if name := checked_version(version):  # also that of a release candidate
                 return name
         return super().release_name(version)
+
+    def version_problem(self, version: str) -> str:
+        return version_problem(version)
 
     def channel_release(self, channel: str, mirror: str = "") -> str:
         from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - an agent loads no HTTP client

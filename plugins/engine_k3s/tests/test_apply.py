@@ -18,7 +18,7 @@ from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.supervisors import FakeSupervisor
 
-OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"
+OLD, NEW = "v1.31.8+k3s1", "v1.32.4+k3s1"
 IMAGES = "/var/lib/rancher/k3s/agent/images/k3s-airgap-images-amd64.tar.zst"
 PLAN = NodePlan(Role.CLUSTER_INIT, "a", Attachment(node_ip="127.0.0.1"), cluster_token=SecretStr("the-token"))
 
@@ -74,7 +74,7 @@ async def test_a_failed_upgrade_leaves_the_running_k3s_unchanged(source: Path, t
     before, _ = engine(tmp_path, source=source, version=OLD)
     await before.apply(PLAN)
     after, supervisor = engine(tmp_path, source=source, version=NEW)
-    with pytest.raises(EngineError, match=r"is k3s v1\.30\.8.*, not v1\.31"):
+    with pytest.raises(EngineError, match=r"is k3s v1\.31\.8.*, not v1\.32"):
         await after.apply(PLAN)
     assert supervisor.orders() == []
     assert (await after.installed() or "").startswith(OLD)

@@ -388,7 +388,7 @@ def test_a_channel_response_without_a_version_is_an_error(releases: Releases) ->
 
 def test_partial_downloads_of_other_versions_are_deleted(part: Path) -> None:
     begun(part, b"some", '"one"')
-    for name in (".k3s.v1.30.0+k3s1.part", ".k3s.v1.30.0+k3s1.part.tag", ".k3s.new", "k3s"):
+    for name in (".k3s.v1.31.0+k3s1.part", ".k3s.v1.31.0+k3s1.part.tag", ".k3s.new", "k3s"):
         part.with_name(name).write_text("")
     remove_partial_downloads(part.parent, but=part)
     assert left(part) == {part.name, f"{part.name}.tag", "k3s"}

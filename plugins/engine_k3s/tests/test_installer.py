@@ -14,6 +14,7 @@ from kairos_engine_k3s import K3sEngine, ServerSettings, download, installer
 from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.preflight import examine_version
 from kairos_engine_k3s.settings import Install
 
 from kairos_core import Attachment, EngineError, EngineState, NodePlan, Role
@@ -23,7 +24,7 @@ from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.releases import Releases, served
 
-OLD, NEW = "v1.30.8+k3s1", "v1.31.4+k3s1"
+OLD, NEW = "v1.31.8+k3s1", "v1.32.4+k3s1"
 
 
 def script(version: str) -> bytes:
@@ -125,7 +126,7 @@ async def test_a_wrong_k3s_version_in_usr_local_bin_is_replaced(disk: Disk, rele
 
 async def test_a_wrong_k3s_version_outside_usr_local_bin_is_an_error(disk: Disk, releases: Releases) -> None:
     there(disk, OLD, "/usr/bin/k3s")
-    with pytest.raises(EngineError, match=rf"/usr/bin/k3s is k3s v1\.30.*version is {NEW[:5]}.*not change it"):
+    with pytest.raises(EngineError, match=rf"/usr/bin/k3s is k3s v1\.31.*version is {NEW[:5]}.*not change it"):
         await made(disk, releases, version=NEW).provide_program()
     assert not disk.path(PROGRAM).exists()
     assert releases.asked == []
@@ -143,7 +144,7 @@ async def test_the_error_for_an_unknown_k3s_version_names_the_version(disk: Disk
 
 
 async def test_k3s_is_not_installed_without_a_checksum(disk: Disk, releases: Releases) -> None:
-    releases.files["/v1.31.4%2Bk3s1/sha256sum-amd64.txt"] = b"<html>sign in to this network</html>"
+    releases.files["/v1.32.4%2Bk3s1/sha256sum-amd64.txt"] = b"<html>sign in to this network</html>"
     with pytest.raises(EngineError, match="has no checksum of k3s, so it cannot be verified"):
         await made(disk, releases, version=NEW).provide_program()
     assert not disk.path(PROGRAM).exists()
@@ -168,7 +169,7 @@ async def test_changing_the_version_deletes_the_old_partial_download(disk: Disk,
 
 
 async def test_a_damaged_release_is_not_fetched_again_every_ten_seconds(disk: Disk, releases: Releases) -> None:
-    releases.files["/v1.31.4%2Bk3s1/k3s"] = b"damaged" * 100
+    releases.files["/v1.32.4%2Bk3s1/k3s"] = b"damaged" * 100
     engine = made(disk, releases, version=NEW)
     reasons = set()
     for _ in range(3):
@@ -183,19 +184,19 @@ async def test_a_damaged_release_is_fetched_again_after_a_while(
     disk: Disk, releases: Releases, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(installer, "AGAIN", 0.0)
-    releases.files["/v1.31.4%2Bk3s1/k3s"] = b"damaged" * 100
+    releases.files["/v1.32.4%2Bk3s1/k3s"] = b"damaged" * 100
     engine = made(disk, releases, version=NEW)
     with pytest.raises(EngineError, match="is damaged"):
         await engine.provide_program()
-    releases.files["/v1.31.4%2Bk3s1/k3s"] = script(NEW)
+    releases.files["/v1.32.4%2Bk3s1/k3s"] = script(NEW)
     assert Path(await engine.provide_program()).read_bytes() == script(NEW)
 
 
 async def test_a_binary_that_reports_the_wrong_version_is_rejected(disk: Disk, releases: Releases) -> None:
-    releases.files["/v1.31.4%2Bk3s1/sha256sum-amd64.txt"] = b""
+    releases.files["/v1.32.4%2Bk3s1/sha256sum-amd64.txt"] = b""
     releases.add(NEW, "k3s", script(OLD))
     there(disk, OLD)
-    with pytest.raises(EngineError, match=r"/k3s is k3s v1\.30.*, not v1\.31"):
+    with pytest.raises(EngineError, match=r"/k3s is k3s v1\.31.*, not v1\.32"):
         await made(disk, releases, version=NEW).provide_program()
     assert disk.path(PROGRAM).read_bytes() == script(OLD)
     assert left(disk) == {"k3s"}
@@ -323,7 +324,7 @@ async def test_a_function_run_in_a_thread_returns_its_result_or_exception() -> N
 
 
 @pytest.mark.parametrize("place", [PROGRAM, "/usr/bin/k3s"])
-@pytest.mark.parametrize("newer", [NEW, "v1.30.10+k3s1", "v1.30.8+k3s2"])
+@pytest.mark.parametrize("newer", [NEW, "v1.31.10+k3s1", "v1.31.8+k3s2"])
 async def test_a_start_keeps_a_k3s_that_another_tool_has_upgraded(
     newer: str, place: str, disk: Disk, releases: Releases
 ) -> None:
@@ -370,3 +371,68 @@ async def test_a_k3s_that_another_tool_has_downgraded_is_replaced(disk: Disk, re
     await made(disk, releases, version=NEW).provide_program()
     there(disk, OLD)
     assert Path(await made(disk, releases, version=NEW).provide_program()).read_bytes() == script(NEW)
+
+
+UNSUPPORTED = "v1.30.14+k3s2"
+REFUSAL = r"from 1\.31 on, but not v1\.30\.14"
+
+
+@pytest.mark.parametrize("origin", ["version", "masters", "source"])
+async def test_a_k3s_before_1_31_is_not_installed(origin: str, disk: Disk, releases: Releases) -> None:
+    releases.add(UNSUPPORTED, "k3s", script(UNSUPPORTED))
+    source = there(disk, UNSUPPORTED, "/opt/release/k3s")
+    values = {"version": {"version": UNSUPPORTED}, "masters": {"channel": "stable"}, "source": {"source": str(source)}}
+    installer = made(disk, releases, **values[origin])
+    installer.upgrader.cluster_version = UNSUPPORTED if origin == "masters" else ""
+    with pytest.raises(EngineError, match=REFUSAL):
+        await installer.provide_program()
+    assert not list(disk.path(PROGRAM).parent.glob("*k3s*"))
+
+
+@pytest.mark.parametrize("place", [PROGRAM, "/usr/bin/k3s"])
+@pytest.mark.parametrize("values", [{}, {"version": UNSUPPORTED}])
+async def test_a_k3s_before_1_31_gets_no_first_start_but_keeps_running(
+    place: str, values: dict[str, str], disk: Disk
+) -> None:
+    program = str(there(disk, UNSUPPORTED, place))
+    installer = made(disk, **values)
+    with pytest.raises(EngineError, match=REFUSAL):
+        await installer.provide_program()
+    assert [each.code for each in examine_version(installer, program)] == ["k3s-too-old"]
+    disk.remember(service="k3s")
+    assert await installer.provide_program() == program
+    assert not list(examine_version(installer, program))
+
+
+async def test_a_setting_replaces_a_k3s_before_1_31(disk: Disk, releases: Releases) -> None:
+    installer = made(disk, releases, version=OLD)
+    assert not list(examine_version(installer, str(there(disk, UNSUPPORTED))))
+    assert Path(await installer.provide_program()).read_bytes() == script(OLD)
+
+
+async def test_an_upgrade_brings_no_k3s_before_1_31_but_a_failed_one_returns_to_it(disk: Disk) -> None:
+    there(disk, UNSUPPORTED)
+    upgrader = made(disk).upgrader
+    await upgrader.stage(OLD, {"k3s": there(disk, OLD, "/opt/release/k3s")})
+    await upgrader.switch(OLD)
+    with pytest.raises(EngineError, match=REFUSAL):
+        await upgrader.stage(UNSUPPORTED, {})
+    await upgrader.switch(UNSUPPORTED)
+    assert await upgrader.installed() == UNSUPPORTED
+
+
+@pytest.mark.parametrize(
+    ("installed", "wanted", "reason"),
+    [("v1.33.6+k3s1", "v1.33.13+k3s1", "needs etcd 3.5.26 first"), ("v1.33.13+k3s1", "v1.33.10+k3s1", "cannot open")],
+)
+async def test_a_setting_brings_no_etcd_that_must_not_get_the_data(
+    installed: str, wanted: str, reason: str, disk: Disk
+) -> None:
+    there(disk, installed)
+    await made(disk, version=installed).provide_program()
+    disk.remember(service="k3s", data_directory="/data")
+    await made(disk, version=wanted).check_etcd()
+    disk.path("/data/server/db/etcd/member").mkdir(parents=True)
+    await made(disk, version=installed).check_etcd()
+    with pytest.raises(EngineError, match=reason):
+        await made(disk, version=wanted).check_etcd()

@@ -59,5 +59,5 @@ async def test_a_k3s_without_record_and_mark_is_run_only_by_settings_that_descri
 async def test_an_empty_agent_token_is_no_token(machine):
     home = machine("home")
     engine, _ = await begun(home, "--agent-token=", role=Role.MASTER)
-    (home.root / DATA_DIRECTORY.lstrip("/") / "server/agent-token").unlink(missing_ok=True)  # as in k3s 1.21
+    (home.root / DATA_DIRECTORY.lstrip("/") / "server/agent-token").unlink(missing_ok=True)  # k3s writes it last
     assert (await engine.status()).worker_token is None

@@ -79,7 +79,7 @@ def test_the_version_is_extracted_without_the_commit_hash() -> None:
     assert parse_version("") == ""
 
 
-@pytest.mark.parametrize("version", ["", "v1.31.4+k3s1", "v1.29.1-rc2+k3s1", "v1.31.4+k3s1-custom"])
+@pytest.mark.parametrize("version", ["", "v1.31.4+k3s1", "v1.32.1-rc2+k3s1", "v1.31.4+k3s1-custom"])
 def test_k3s_release_names_are_accepted_as_the_version_setting(version: str) -> None:
     assert checked_version(version) == version
 

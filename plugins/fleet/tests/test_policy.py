@@ -115,7 +115,6 @@ def test_a_new_backup_is_advised_only_if_a_master_can_take_it(is_ready: bool, co
         (["v1.32.0", "v1.34.0"], [], "Kubernetes on n0 is more than one minor version older"),
         (["v1.33.4", "v1.34.0"], ["v1.34.0"], "Kubernetes on n2 is newer than on a master (1.33)"),
         (["v1.34.0"], ["v1.30.9"], "Kubernetes on n1 is too old for a master (1.34)"),
-        (["v1.27.0"], ["v1.24.0"], "Kubernetes on n1 is too old for a master (1.27)"),
     ],
 )
 def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[str], problem: str | None) -> None:
@@ -125,7 +124,8 @@ def test_unsupported_version_skew_is_reported(masters: list[str], workers: list[
 
 
 @pytest.mark.parametrize(
-    ("masters", "count"), [(["v1.21.2+k3s1", "v1.22.1"], 1), (["v1.31.0", "v1.30.9"], 1), (["v1.31.0", ""], 0), ([], 0)]
+    ("masters", "count"),
+    [(["v1.29.2+k0s.0", "v1.30.1"], 1), (["v1.31.0", "v1.30.9"], 1), (["v1.31.0", ""], 0), ([], 0)],
 )
 def test_masters_below_the_oldest_supported_version_give_one_finding(masters: list[str], count: int) -> None:
     versions = enumerate([*masters, "v1.29.0"])

@@ -76,8 +76,8 @@ def test_the_pairing_install_event_returns_an_error_that_suggests_auto_install()
 
 def test_the_provider_info_event_reports_the_installed_k3s_version(tmp_path):
     assert send("init.provider.info") == {"state": "non-applicable"}
-    (tmp_path / "k3s").write_text("#!/bin/sh\necho 'k3s version v1.21.2+k3s1 (5a67e8dc)'; echo go version go1.16.4")
+    (tmp_path / "k3s").write_text("#!/bin/sh\necho 'k3s version v1.36.3+k3s1 (5a67e8dc)'; echo go version go1.26.4")
     (tmp_path / "k3s").chmod(0o755)
     response = send("init.provider.info")
     assert response["state"] == "success"
-    assert json.loads(response["data"]) == {"provider": "k3s", "version": "v1.21.2+k3s1"}
+    assert json.loads(response["data"]) == {"provider": "k3s", "version": "v1.36.3+k3s1"}

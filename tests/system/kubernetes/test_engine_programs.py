@@ -146,8 +146,6 @@ async def every_flag_is_known(program):
         commands.setdefault(command, {}).update({flag.partition("=")[0]: flag for flag in own.split()})
     assert len(commands) == 2
     for command, flags in commands.items():
-        if version_numbers(program.version) < (1, 26):
-            flags.pop("--embedded-registry", None)
         with pytest.raises(EngineError, match=r"(not defined|unknown flag): -+no-such-flag"):
             await run_program(program.path, command, *flags.values(), "--no-such-flag")
 

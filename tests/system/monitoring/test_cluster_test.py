@@ -49,17 +49,8 @@ async def full_cluster(forks):
     distribution = await distribution_with_addons()
     private = {"apps": {"private": True}}
     async with cluster_of(forks, 3, distribution=distribution, elects=False, p2p=private) as cluster:
-        if distribution.engine == "k3s":
-            await eventually(lambda: open_new_volumes(cluster.kubectl), TIMEOUT)
         await provide_ingress(distribution, cluster.kubectl)
         yield cluster
-
-
-async def open_new_volumes(kubectl):
-    """k3s v1.21.3 creates volumes that only root can use, which the command reports as a failure."""
-    config = ("configmap", "local-path-config", "--namespace=kube-system")
-    setup = (await kubectl.get(*config))["data"]["setup"].replace("mkdir -m 0700", "mkdir -m 0777")
-    await kubectl.run("patch", *config, f"--patch={json.dumps({'data': {'setup': setup}})}")
 
 
 async def add_user(cluster):

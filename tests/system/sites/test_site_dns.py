@@ -7,7 +7,6 @@ import time
 
 import pytest
 
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_testing.agents import Agent, Network, until
 from kairos_testing.kubernetes import Kubectl, selected_distribution
 from kairos_testing.kubernetes.images import BUSYBOX
@@ -32,8 +31,6 @@ done"""
 async def start_cluster(sites, names):
     """Start a machine for each name, which begins with that of its site. Return the agents by name, and kubectl."""
     distribution = await asyncio.to_thread(selected_distribution)
-    if version_numbers(distribution.version) < (1, 31):
-        pytest.skip(f"not run: Kubernetes {distribution.version} has no trafficDistribution")
     network = Network.new(len(names))
     engine = {"sections": distribution.sections(elects=False), "plugins": {"engine": distribution.engine}}
     agents = {}

@@ -13,6 +13,7 @@ from kairos_engine_k3s.adoption.refusals import refusals_of_files, refusals_of_n
 from kairos_engine_k3s.adoption.translation import Addresses, changed_files, node_addresses, settings_for
 from kairos_engine_k3s.binary import program_version
 from kairos_engine_k3s.cluster_settings import K3sClusterSettings
+from kairos_engine_k3s.release import version_problem
 from kairos_engine_k3s.server_directory import ServerDirectory
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.service.installed_files import Disk
@@ -31,10 +32,12 @@ class Survey:
 async def survey(installation: Installation, disk: Disk) -> Survey:
     """Return what an adoption would do with this k3s. Raises EngineError with the reasons against it."""
     refuse(refusals_of_files(installation, disk))  # first, because some of these have no Node
+    version = await program_version(str(disk.path(installation.unit.command[0])))
+    if problem := version_problem(version):
+        raise EngineError(f"{problem}. First upgrade k3s with its own installer, one minor version at a time")
     launch = installation.launch
     node = await read_node(launch, disk)
     addresses = Addresses.read()
-    version = await program_version(str(disk.path(installation.unit.command[0])))
     refuse((*refusals_of_version(installation, node, version), *refusals_of_node(installation, node, addresses)))
     settings = settings_for(installation, node, addresses)
     changes = changed_files(installation, disk)

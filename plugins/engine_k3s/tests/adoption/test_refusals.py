@@ -194,3 +194,9 @@ async def test_there_must_be_exactly_one_service_of_k3s(owned, monkeypatch, comm
     with pytest.raises(EngineError, match=reason) as caught:
         await find_among(owned, monkeypatch, *(shown(*each) for each in enumerate(commands)))
     assert "hunter2" not in str(caught.value)
+
+
+async def test_a_k3s_before_1_31_is_refused(owned):
+    owned.install("server")
+    owned.disk.path("/usr/local/bin/k3s").write_text("#!/bin/sh\necho 'k3s version v1.30.14+k3s2 (1a2b3c4d)'\n")
+    assert "from 1.31 on, but not v1.30.14+k3s2. First upgrade k3s" in await refusal(owned)

@@ -16,6 +16,7 @@ from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import ignore_budgets_option
 from kairos_fleet.client.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
 from kairos_fleet.client.rollouts import PRIORITY, Options, RolloutClient, rollout_options
+from kairos_fleet.client.supported_versions import refuse_old_undo
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
@@ -154,6 +155,7 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
     client = RolloutClient(ApiClient(api))
     order = _select(client, kind)[0]
     chosen = Options(**options)
+    refuse_old_undo(client, order)
     if not undo_by_restore(client, order, chosen):
         client.undo(order, chosen)
 

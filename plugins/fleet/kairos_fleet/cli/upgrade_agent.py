@@ -16,13 +16,14 @@ from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
 from kairos_app.cli.plugin_commands import archive_for_upgrade
 from kairos_app.install.bundled_plugins import agreed_plugins
-from kairos_core import PeerId
+from kairos_core import PeerId, __version__
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
 from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
+from kairos_fleet.client.supported_versions import refuse_old_members
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
@@ -78,6 +79,8 @@ def agent(
         click.echo("No machine would change.")
         return
     needed = [archives[arch] for arch in sorted({each["arch"] for each in changes.values()})]
+    if release_of(needed[0].build) >= release_of(__version__):  # an older Kairos has limits of its own
+        refuse_old_members(client)
 
     def upload() -> PeerId:
         return [BackupClient(client.api).upload(paths[each], each.blob) for each in needed].pop()

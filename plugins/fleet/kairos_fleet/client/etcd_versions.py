@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from contextlib import suppress
 
-from kairos_core import KairosError, load_engine
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import RolloutClient
+from kairos_fleet.client.supported_versions import find_upgrader
 from kairos_fleet.rollout.planning import Machine
 
 
 def etcd_versions(client: RolloutClient, engine: str) -> Mapping[str, str]:
     """Return the engine's `Upgrader.etcd_versions`, or none for another datastore. Raises KairosError."""
-    upgrader = None
-    with suppress(KairosError):  # an undo needs no engine on this computer, and each master checks again
-        upgrader = load_engine(engine).upgrader()
+    upgrader = find_upgrader(engine)
     return upgrader.etcd_versions if upgrader and upgrader.etcd_versions and _has_etcd(client) else {}
 
 

@@ -18,7 +18,7 @@ OLDEST_MINOR = 31
 """The oldest Kubernetes that Kairos supports. Its admission policies and its files for kubeadm need this version."""
 
 MAX_KUBELET_LAG = 3
-"""Minor versions by which a kubelet may be older than an API server. Before Kubernetes 1.25 it was two."""
+"""Minor versions by which a kubelet may be older than an API server."""
 
 SHOWN = 3
 """Versions, and names per version, that a summary lists."""
@@ -136,7 +136,7 @@ def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]
             f"upgrade the masters first, or install 1.{oldest} on the workers",
             code="worker-version-ahead",
         )
-    if old := [peer for peer, minor in workers.items() if newest - minor > MAX_KUBELET_LAG - (minor < 25)]:
+    if old := [peer for peer, minor in workers.items() if newest - minor > MAX_KUBELET_LAG]:
         yield finding(
             old,
             f"is too old for a master (1.{newest})",

@@ -17,6 +17,7 @@ from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
 from kairos_fleet.client.release_upload import send_release
 from kairos_fleet.client.rollouts import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.client.settings import SettingsFile, open_layers
+from kairos_fleet.client.supported_versions import version_problem
 from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
@@ -78,7 +79,12 @@ class Rollback:
         self._ended = self._rollouts_in_progress() if ends_rollouts else {}
         self._release: Target | None = None
         self._known: Target | None = None
-        if (snapshot := source.snapshot) and session.signer:
+        self._too_old = ""  # why the backup's Kubernetes cannot come back
+        if snapshot := source.snapshot:
+            self._too_old = version_problem(snapshot.engine, version or self._version_of_objects(snapshot))
+        if self._too_old and self._needs_version:
+            raise self._refusal_of_old_backup()
+        if snapshot and session.signer and not self._too_old:
             version = version or self._version_of_objects(snapshot)
             last = self._client.orders().get(KUBERNETES)
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
@@ -90,6 +96,8 @@ class Rollback:
 
     def stage(self, target: Machine, source: Source) -> str:
         """Make a node prepare the backup, as `Session.stage` does. Get the backup's Kubernetes for it if necessary."""
+        if self._too_old:
+            return self._stage_old_backup(target, source)
         self._bring_from_outside()
         if (origin := self._try_stage(target, source)) is None and self._release is None:
             self._release = self._known  # a machine may still have it
@@ -105,6 +113,24 @@ class Rollback:
         self._needs_version = True
         self._source = ""
         return self._session.stage(target, source, self._release.to_json())
+
+    def _stage_old_backup(self, target: Machine, source: Source) -> str:
+        """Prepare a backup of an unsupported Kubernetes for the version that the node has."""
+        try:
+            origin = self._session.stage(target, source)
+        except MissingReleaseError:
+            raise self._refusal_of_old_backup() from None
+        if not self._session.staged_version:  # it would install the backup's version
+            self._session.withdraw()
+            raise self._refusal_of_old_backup()
+        return origin
+
+    def _refusal_of_old_backup(self) -> ControlError:
+        return ControlError(
+            f"nothing was changed, because {self._too_old}, which this backup is from. Restore it on a master that has "
+            "the next minor version, if that is supported. Otherwise restore it with the Kairos that has made it, "
+            "upgrade Kubernetes with that, and then upgrade Kairos"
+        )
 
     def _bring_from_outside(self) -> None:
         """Give the machines the release in the outside copy, unless running masters keep it."""
