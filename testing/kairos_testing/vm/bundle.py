@@ -18,9 +18,15 @@ from kairos_testing.vm.system import PLACE, System
 
 PLATFORMS = ("manylinux_2_17_x86_64", "manylinux2014_x86_64", "manylinux_2_28_x86_64")
 
+SHARED = f"/{PLACE}/shared"
+"""Where the machines see the files that a test shares with them."""
 
-def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Path:
-    """Build the given Python projects, and install them with dependencies on a new disk. Return it. Raises LabError."""
+
+def make_bundle(projects: Sequence[Path], system: System, directory: Path, shared: Sequence[Path] = ()) -> Path:
+    """Build the given Python projects, and install them with dependencies on a new disk. Return it. Raises LabError.
+
+    The disk also gets a copy of each file in `shared`.
+    """
     wheels = directory / "wheels"
     tree = directory / "bundle"
     wheels.mkdir(parents=True)
@@ -29,6 +35,10 @@ def make_bundle(projects: Sequence[Path], system: System, directory: Path) -> Pa
     _install(sorted(wheels.glob("*.whl")), tree, system.python_version())
     add_kit(tree)
     _compile(tree, system)
+    copies = tree / Path(SHARED).name
+    copies.mkdir()
+    for file in shared:
+        shutil.copy(file, copies)
     disk = directory / "bundle.img"
     make_disk(tree, disk, megabytes_of(tree) * 5 // 4 + 16)
     shutil.rmtree(tree)

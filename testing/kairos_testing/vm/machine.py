@@ -24,8 +24,12 @@ BOOTED = 180.0
 ANSWERED = 15.0
 """Seconds for a short command in a running machine, without KVM and on a busy host."""
 
+MEMORY = 384
+"""A machine's default memory in megabytes. It is enough for an agent and the fake k3s."""
+
 TRANSLATED = 64
-"""Megabytes of QEMU's translation cache, without KVM. A larger cache slows down each reset, which clears it."""
+"""Megabytes of QEMU's translation cache for each `MEMORY` of a machine, without KVM. A larger cache slows down each
+reset, which clears it. With a smaller one, QEMU translates a program as large as k3s again and again."""
 
 STARTED = 600.0
 """Seconds in which a service must start. Without KVM, an agent can need more than systemd's default of 90."""
@@ -42,7 +46,8 @@ class Hardware:
     clock: float
     link: str
     bundle: Path
-    megabytes: int = 384
+    megabytes: int = MEMORY
+    cpus: int = 1
 
     @property
     def mac(self) -> str:
@@ -87,13 +92,13 @@ class VirtualMachine:
             return False
         return True
 
-    async def _booted(self) -> None:
+    async def _booted(self, timeout: float = BOOTED) -> None:
         """Wait until the machine answers and systemd has started its units. Raises LabError."""
         try:
             await self.guest.wait(BOOTED)
         except LabError as error:
             raise LabError(f"{error}. The end of the VM's console output:\n{self._console()}") from None
-        await self.run("systemctl", "is-system-running", "--wait", check=False, timeout=BOOTED)
+        await self.run("systemctl", "is-system-running", "--wait", check=False, timeout=timeout)
 
     async def run(
         self,
@@ -119,11 +124,14 @@ class VirtualMachine:
         """Return the id of this boot. Source: random(4)."""
         return (await self.run("cat", "/proc/sys/kernel/random/boot_id")).stdout.strip()
 
-    async def reboot(self) -> None:
-        """Reboot cleanly through systemd, and wait until the machine is back. Raises LabError."""
+    async def reboot(self, timeout: float = BOOTED) -> None:
+        """Reboot cleanly through systemd, and wait until the machine is back. Raises LabError.
+
+        `timeout` is the seconds in which its services must then start.
+        """
         before = await self._boot_id()
         await self.guest.reboot()
-        await self._is_back(before)
+        await self._is_back(before, timeout)
 
     async def reset(self) -> None:
         """Cut the power for a moment without a shutdown, and wait until the machine is back. Raises LabError."""
@@ -131,7 +139,7 @@ class VirtualMachine:
         await self._monitor.ask("system_reset")
         await self._is_back(before)
 
-    async def _is_back(self, before: str) -> None:
+    async def _is_back(self, before: str, timeout: float = BOOTED) -> None:
         deadline = time.monotonic() + BOOTED
         now = before
         while now == before:
@@ -143,7 +151,7 @@ class VirtualMachine:
                 await self.guest.wait(BOOTED)
                 async with asyncio.timeout(ANSWERED):
                     now = await self._boot_id()
-        await self._booted()
+        await self._booted(timeout)
 
     async def journal(self, unit: str, lines: int = 40) -> str:
         """Return the last lines of a systemd unit's journal since the current boot."""
@@ -181,7 +189,7 @@ class VirtualMachine:
         )
         return [
             *("qemu-system-x86_64", "-nodefaults", "-no-user-config", "-display", "none", "-machine", "q35"),
-            *("-m", str(hardware.megabytes), *_processor()),
+            *("-m", str(hardware.megabytes), "-smp", str(hardware.cpus), *_processor(hardware)),
             *("-kernel", str(self._system.kernel), "-append", kernel),
             *("-rtc", f"base={starts:%Y-%m-%dT%H:%M:%S}"),
             *("-chardev", f"file,id=console,path={here}/console.log", "-serial", "chardev:console"),
@@ -195,8 +203,9 @@ class VirtualMachine:
         ]
 
 
-def _processor() -> list[str]:
+def _processor(hardware: Hardware) -> list[str]:
     if has_kvm():
         return ["-accel", "kvm", "-cpu", "host"]
+    cache = TRANSLATED * hardware.megabytes // MEMORY
     # The simplest CPU model is the fastest to emulate: with newer ones, software uses expensive instructions.
-    return ["-accel", f"tcg,thread=multi,tb-size={TRANSLATED}", "-cpu", "qemu64"]
+    return ["-accel", f"tcg,thread=multi,tb-size={cache}", "-cpu", "qemu64"]

@@ -29,8 +29,11 @@ PACKAGES = (
     *("systemd-sysv", "dbus", "udev", "kmod", "qemu-guest-agent"),
     *("python3", "curl", "ca-certificates", "procps", "iproute2", "iputils-ping", "nftables"),
     "wireguard-tools",  # its kernel module comes with the kernel
+    *("iptables", "ipset", "conntrack"),  # a k3s that was built from its source may need their libraries
 )
-MEGABYTES = 2048
+MEGABYTES = 8192
+"""The size of the disk, with room for a real k3s and its images. The host stores only what is used."""
+
 ADDED = Path(__file__).with_name("root")
 
 MASKED = (
