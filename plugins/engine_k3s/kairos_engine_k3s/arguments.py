@@ -20,7 +20,7 @@ SWITCHES = _words(
     """
     alsologtostderr cluster-init cluster-reset debug disable-agent disable-apiserver disable-apiserver-lb
     disable-cloud-controller disable-controller-manager disable-default-registry-endpoint disable-etcd
-    disable-helm-controller disable-kube-proxy disable-network-policy disable-scheduler disable-selinux docker
+    disable-helm-controller disable-kube-proxy disable-network-policy disable-scheduler docker
     embedded-registry enable-pprof etcd-disable-snapshots etcd-expose-metrics etcd-s3 etcd-s3-insecure
     etcd-s3-skip-ssl-verify etcd-snapshot-compress flannel-external-ip flannel-ipv6-masq kine-tls no-flannel
     nonroot-devices prefer-bundled-bin protect-kernel-defaults rootless secrets-encryption selinux

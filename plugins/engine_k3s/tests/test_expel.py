@@ -24,6 +24,8 @@ from kairos_testing.expulsions import (
     check_unknown_node_removal,
 )
 from kairos_testing.k3s.kubectl import BUDGET
+from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.lab import LabError
 from kairos_testing.machines import begun, joined, knows, reached
 
 Make = Callable[[str], Any]  # a Machine of conftest.py
@@ -182,7 +184,7 @@ async def test_a_removed_server_leaves_etcd_and_its_data_is_deleted(machine: Mak
 
 def _begun(machine: Any) -> int:
     """Return how many times k3s has backed up its etcd data because its etcd member was removed."""
-    return len(list((machine.root / "var/lib/rancher/k3s/server/db").glob("etcd-old-*")))
+    return len(list((machine.root / "var/lib/rancher/k3s/server/db").glob("etcd-backup-*")))
 
 
 @pytest.mark.system
@@ -212,15 +214,17 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machi
 
 
 @pytest.mark.system
-async def test_a_deleted_first_master_creates_a_second_cluster_if_it_knows_no_other_master(
-    machine: Make,
-) -> None:
-    """Shows why the first master needs a rejoin address: k3s really behaves like this (k3s#13623)."""
+async def test_a_deleted_first_master_waits_until_it_knows_another_master(machine: Make) -> None:
+    """k3s refuses to start without --server. Older releases created a second cluster (k3s#13623)."""
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
     await joining.expel("first")
-    await knows(engine, "first")
-    assert await _members(first) == ["first"], "a second cluster"
+
+    async def refuses() -> None:
+        if "tombstone file has been detected" not in (message := (await engine.status()).message):
+            raise LabError(message)
+
+    await eventually(refuses, 60)
     assert await _members(second) == ["second"]
     await (await engine.service()).stop()
     shutil.rmtree(first.root / "var/lib/rancher/k3s/server/db")

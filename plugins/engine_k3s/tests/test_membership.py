@@ -8,7 +8,7 @@ from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.log_patterns import JOURNAL
 
 LAUNCH = Launch("k3s", ("server", "--node-name=edge-1", "--node-ip=10.0.0.9", "--cluster-init"), {})
-WORDS = "k3s says: Failed to test data store connection: this server is a not a member of the etcd cluster. "
+WORDS = "k3s says: Failed to test etcd connection: this server is not a member of the etcd cluster. "
 
 
 @pytest.mark.parametrize("label", ["data store", "etcd"])

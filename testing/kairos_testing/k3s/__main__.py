@@ -21,7 +21,7 @@ _USAGE = """NAME:
 USAGE:
    k3s server|agent [OPTIONS]
    k3s token rotate [--token TOKEN] [--new-token TOKEN]
-   k3s etcd-snapshot save [--data-dir DIRECTORY] [--dir DIRECTORY] [--name NAME]
+   k3s etcd-snapshot save [--data-dir DIRECTORY] [--etcd-snapshot-dir DIRECTORY] [--name NAME] [--etcd-server URL]
    k3s kubectl get nodes [-o json|wide|name] | drain NAME | delete node NAME | get --raw PATH
    k3s kubectl create -f FILE | get KIND [NAME] | label KIND NAME KEY=VALUE | delete KIND NAME
    k3s --version
@@ -29,6 +29,8 @@ USAGE:
 VERSION:
    {version}
 """
+_HELP = frozenset(("--help", "-h"))
+_SUBCOMMANDS: dict[tuple[str, ...], str] = {("token", "rotate"): "rotate", ("etcd-snapshot", "save"): "snapshot"}
 
 
 def main() -> int:
@@ -41,26 +43,38 @@ def main() -> int:
         print(f"{name} version {version_with_commit()}")
         print(GO_VERSION)
         return 0
-    if command in ("server", "agent", "kubectl", "token", "etcd-snapshot"):
-        try:
-            unpack_programs(argv, os.environ)
-        except OSError as error:
-            log("fatal", f"Error: extracting data: {error.filename}: {error.strerror}")
-            return 1
+    if command == "kubectl":
+        from kairos_testing.k3s.kubectl import kubectl
+
+        kubeconfig = Path(os.environ.get("KAIROS_STAND_IN_ROOT") or "/", "etc/rancher/k3s/k3s.yaml")
+        return kubectl(argv, kubeconfig) if _unpack(argv) else 1
     return _run_command(command, argv)
+
+
+def _unpack(argv: list[str]) -> bool:
+    try:
+        unpack_programs(argv, os.environ)
+    except OSError as error:
+        log("fatal", f"Error: extracting data: {error.filename}: {error.strerror}")
+        return False
+    return True
 
 
 def _run_command(command: str, argv: list[str]) -> int:
     usage = _USAGE.format(version=version_with_commit())
-    if command == "kubectl" or [command, *argv[:1]] == ["etcd-snapshot", "save"]:
-        return _run_client(command, argv)
-    if [command, *argv[:1]] == ["token", "rotate"]:
-        command = "rotate"
+    if subcommand := _SUBCOMMANDS.get((command, *argv[:1])):
+        command = subcommand
         argv = argv[1:]
     elif command not in ("server", "agent"):
         print(usage)
-        return 0 if command in ("help", "--help", "-h") else 1
+        return 0 if command in ("help", *_HELP) else 1
+    if _HELP.intersection(argv):
+        print(usage)
+        return 0
     try:
+        Options(command, argv, os.environ)  # k3s checks its command line before it unpacks anything
+        if not _unpack(argv):
+            return 1
         given = configured_arguments(command, argv, os.environ) if command != "rotate" else []
         options = Options(command, [*given, *argv], os.environ)
     except UsageError as error:
@@ -80,17 +94,6 @@ def _record_start() -> None:
             print(os.getpid(), running_version(), *sys.argv[1:], file=starts)
 
 
-def _run_client(command: str, argv: list[str]) -> int:
-    root = Path(os.environ.get("KAIROS_STAND_IN_ROOT") or "/")
-    if command == "kubectl":
-        from kairos_testing.k3s.kubectl import kubectl
-
-        return kubectl(argv, root / "etc/rancher/k3s/k3s.yaml")
-    from kairos_testing.k3s.datastore import save_snapshot
-
-    return save_snapshot(argv[1:], root)
-
-
 def _run(command: str, options: Options) -> int:
     end_with_owner()
     if file := options.value("log"):
@@ -107,18 +110,22 @@ def _run(command: str, options: Options) -> int:
             from kairos_testing.k3s.rotation import rotate
 
             rotate(options, os.environ)
+        elif command == "snapshot":
+            from kairos_testing.k3s.snapshots import request_snapshot
+
+            request_snapshot(options, os.environ)
         else:
             from kairos_testing.k3s.agent import run_agent
 
             run_agent(options, os.environ, stop)
     except Shutdown as error:
         log("error", f'Shutdown request received: "{error}"')
-        return 1
+        return 0
     except Fatal as error:
         log("fatal", str(error))
         return 1
     except OSError as error:
-        log("fatal", f"{error.filename}: {error.strerror}" if error.filename else str(error))
+        log("fatal", f"Error: {error.filename}: {error.strerror}" if error.filename else f"Error: {error}")
         return 1
     return 0
 

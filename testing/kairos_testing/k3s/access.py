@@ -133,6 +133,8 @@ class Access:
             raise Unauthorized("not authorized")
         if response.status == 403 or (response.status == 503 and answer):
             raise JoinRefusal(answer.decode(errors="replace").strip())
+        if response.status >= 400 and answer.startswith(b'{"kind": "Status"'):
+            raise JoinRefusal(json.loads(answer)["message"])
         if not 200 <= response.status <= 299:
             raise JoinRefusal(f"{self.url}{path}: {response.status} {response.reason}")
         return answer

@@ -9,15 +9,15 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from kairos_testing.k3s import running_version
+from kairos_testing.k3s import version_with_commit
 from kairos_testing.k3s.access import Access, JoinRefusal, Unauthorized, Unreachable
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity
-from kairos_testing.k3s.log import Fatal, log
+from kairos_testing.k3s.log import Fatal, log, log_kubelet_start
+from kairos_testing.k3s.network import FROM_SERVER, check_network, write_flannel_settings
 from kairos_testing.k3s.node import (
     Places,
-    check_interface,
     heartbeat_of,
     serve_kubelet_health,
     serve_registry,
@@ -42,21 +42,31 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     """Run the fake k3s agent until `stop` is set. Raises Fatal."""
     token = join_token(options)
     if not token:
-        raise Fatal("--token is required")
+        raise Fatal("Error: --token is required")
     server = options.value("server")
     if not server:
-        raise Fatal("--server is required")
-    log("info", f"Starting k3s agent {running_version()}")
+        raise Fatal("Error: --server is required")
+    log("info", f"Starting k3s agent {version_with_commit()}")
     places = Places.of(options, environment)
     heartbeat = heartbeat_of(options, places, ())
     wait_for_start_time(places, stop)
-    access = join(server, token, heartbeat, stop, lambda: check_interface(options))
+
+    def configure(access: Access) -> Heartbeat:
+        settings = json.loads(access.ask("GET", "/v1-k3s/config"))
+        options.adopt({name: settings[name] for name in FROM_SERVER if name in settings})
+        check_network(options)
+        return heartbeat_of(options, places, ())
+
+    access = join(server, token, heartbeat, stop, configure)
     if access is None or access.client is None:
         return
+    heartbeat = heartbeat_of(options, places, ())  # the cluster's ranges decide which address is first
+    write_flannel_settings(options, places.data)
     check_cgroups(options, places.root)
     serve_registry(heartbeat.ip, access.registry_ports)
     identity = KubeletIdentity(places.data)
     identity.save(access.url, access.authority, access.client)
+    log_kubelet_start(heartbeat.name)
     serve_kubelet_health(options)
     log("info", f"Annotations and labels have been set successfully on node: {heartbeat.name}")
     if environment.get("NOTIFY_SOCKET"):
@@ -74,11 +84,15 @@ def join_token(options: Options) -> str:
 
 
 def join(
-    server: str, token: str, heartbeat: Heartbeat, stop: threading.Event, reached: Callable[[], None] = lambda: None
+    server: str,
+    token: str,
+    heartbeat: Heartbeat,
+    stop: threading.Event,
+    configure: Callable[[Access], Heartbeat] | None = None,
 ) -> Access | None:
     """Retry until the server admits this node. As in k3s, an agent with a wrong token logs errors forever.
 
-    `reached` is called when the server responds, since k3s validates its own settings only then.
+    `configure` fetches the settings of the server that responds, and returns the heartbeat that follows from them.
     """
     while not stop.is_set():
         began = time.monotonic()
@@ -87,9 +101,8 @@ def join(
         except (JoinRefusal, Unreachable) as error:
             log("error", f"Failed to validate connection to cluster at {server}: {error}")
         else:
-            reached()
             try:
-                answer = _beat(access, heartbeat, is_first=True)
+                answer = _beat(access, configure(access) if configure else heartbeat, is_first=True)
                 # From here on k3s uses the kubelet's certificate, and not the token, which may be rotated meanwhile.
                 access = access.certified("kubelet", answer["certificate"])
                 access.client = Pair(**answer["kubelet"])
@@ -109,7 +122,7 @@ def _beat(access: Access, heartbeat: Heartbeat, *, is_first: bool = False) -> di
 
     The first heartbeat of a process registers the node.
     """
-    body = {"ip": heartbeat.ip, "labels": heartbeat.labels, "first": is_first}
+    body = {"ip": heartbeat.ip, "labels": heartbeat.labels, "taints": heartbeat.taints, "first": is_first}
     headers = {"k3s-Node-Name": heartbeat.name, "k3s-Node-Password": heartbeat.password}
     answer: dict[str, Any] = json.loads(access.ask("POST", "/v1-k3s/node", body, headers))
     return answer

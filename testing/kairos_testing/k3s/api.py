@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import base64
 import hmac
+import json
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
@@ -52,6 +53,11 @@ class ErrorAnswer(Exception):
         self.status = status
         self.text = text
 
+    @classmethod
+    def with_status(cls, status: HTTPStatus, message: str) -> ErrorAnswer:
+        """Return an answer with a Status object, whose message the commands of k3s show."""
+        return cls(status, json.dumps({"kind": "Status", "status": "Failure", "message": message, "code": int(status)}))
+
 
 class Api:
     """The request handlers of one server."""
@@ -64,6 +70,7 @@ class Api:
         self.is_member = True
         self.members_are_nodes = True
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
+        self.save_snapshot: Callable[[Mapping[str, Any]], str] = lambda request: ""  # raises ErrorAnswer
         self._passwords = {"server": passwords[:1], "node": passwords[1:]}
         self.critical: Mapping[str, str] = {}
         self.has_custom_cni = False
@@ -186,7 +193,8 @@ class Api:
         password = headers.get("k3s-node-password", "")
         try:
             labels = tuple(str(label) for label in body["labels"])
-            beat = Heartbeat(name, password, str(body["ip"]), (), labels)
+            taints = tuple(str(taint) for taint in body.get("taints", ()))
+            beat = Heartbeat(name, password, str(body["ip"]), (), labels, taints)
         except (KeyError, TypeError):
             raise ErrorAnswer(HTTPStatus.BAD_REQUEST, "not a node") from None
         if not name or not password:

@@ -14,12 +14,15 @@ from kairos_testing.k3s.log import log
 
 
 def configured_arguments(command: str, argv: Sequence[str], environment: Mapping[str, str]) -> list[str]:
-    """Return the flags from the config files. Keys that the command does not know are skipped with a warning."""
+    """Return the flags from the config files. Keys that the command does not know are skipped with a warning.
+
+    `k3s agent` skips none, so a key of servers is an invalid flag there.
+    """
     files = _files(find_flag(argv, "--config", "-c"), environment)
     known = {name for flag in FLAGS[command].values() for name in (flag.name, flag.short)}
     arguments = []
     for name, value in _merged(files).items():
-        if name not in known:
+        if name not in known and command != "agent":
             log("warning", f"Unknown flag --{name} found in config.yaml, skipping\n")
             continue
         values = value if isinstance(value, list) else [value]
@@ -37,7 +40,9 @@ def _files(flag: str, environment: Mapping[str, str]) -> list[Path]:
     """Return the config files that exist. A missing one is no error, even if the user has named it."""
     root = Path(environment.get("KAIROS_STAND_IN_ROOT") or "/")
     main = Path(environment.get("K3S_CONFIG_FILE") or flag or root / "etc/rancher/k3s/config.yaml")
-    parts = sorted(path for path in main.with_name(f"{main.name}.d").glob("*") if path.suffix in (".yaml", ".yml"))
+    parts = sorted(
+        path for path in main.with_name(f"{main.name}.d").glob("*") if path.suffix.lower() in (".yaml", ".yml")
+    )
     return [main, *parts] if main.exists() else parts
 
 

@@ -8,15 +8,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from kairos_testing.k3s.flags import Options
+from kairos_testing.k3s.network import ranges
 
 _DEFAULTS = {
-    "cluster-cidr": "10.42.0.0/16",
     "cluster-dns": "10.43.0.10",
     "cluster-domain": "cluster.local",
     "egress-selector-mode": "agent",
     "flannel-backend": "vxlan",
     "secrets-encryption-provider": "aescbc",
-    "service-cidr": "10.43.0.0/16",
 }
 _SWITCHES = (
     "disable-cloud-controller",
@@ -35,6 +34,7 @@ def critical_settings(options: Options) -> dict[str, str]:
     switches = {name: options.is_set(name) for name in _SWITCHES}
     switches["disable-service-lb"] = "servicelb" in options.values("disable")
     given = {name: ",".join(options.values(name)) or usual for name, usual in _DEFAULTS.items()}
+    given |= {name: ",".join(ranges(options, name)) for name in ("cluster-cidr", "service-cidr")}
     return given | {name: str(is_on).lower() for name, is_on in switches.items()}
 
 

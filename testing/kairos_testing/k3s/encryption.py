@@ -25,7 +25,8 @@ def ensure_encryption_key(options: Options, directory: Path) -> None:
         return
     provider = options.value("secrets-encryption-provider", "aescbc")
     if provider not in ("aescbc", "secretbox"):
-        raise Fatal(f"Error: preparing server: unsupported secrets-encryption-provider {provider}")
+        reason = f"failed to generate server dependencies: unsupported secrets-encryption-provider {provider}"
+        raise Fatal(f"Error: preparing server: {reason}")
     config = directory / CONFIG
     is_new = not config.exists() or config.stat().st_size == 0
     if is_new:

@@ -1,9 +1,8 @@
-"""The flags of `k3s server`, `agent` and `token rotate`, and a parser that rejects the same arguments as k3s.
+"""The flags of the commands of k3s, and a parser that rejects the same arguments as k3s.
 
-Source: docs.k3s.io, pages cli/server, cli/agent and cli/token (k3s-io/docs at 0243496, 1f023c0 and 01f91e0), and for
-the kind of each flag k3s-io/k3s pkg/cli/cmds/{server,agent,log}.go at 005499a and 00cc29b. Hidden and deprecated flags
-that k3s still accepts are in the table too. Parsing is that of urfave/cli over Go's flag package: one dash or
-two, `-f=v` or `-f v`, the first argument that is not a flag ends the flags.
+Source: k3s-io/k3s v1.36.3, pkg/cli/cmds. Hidden and deprecated flags are in the table too. Parsing is that of
+urfave/cli over Go's flag package: one dash or two, `-f=v` or `-f v`, the first argument that is not a flag ends the
+flags.
 
 This package uses relative imports and the standard library only (`cryptography` apart), so that the fake
 starts in a fraction of a second without the rest of Kairos.
@@ -60,12 +59,11 @@ enable-pprof                       switch  -                           both
 rootless                           switch  -                           both
 prefer-bundled-bin                 switch  -                           both
 docker                             switch  -                           both
-disable-selinux                    switch  -                           agent
 disable-apiserver-lb               switch  -                           agent
 https-listen-port                  int     -                           server
-supervisor-port                    int     -                           server
-apiserver-port                     int     -                           server
-apiserver-bind-address             value   -                           server
+supervisor-port                    int     K3S_SUPERVISOR_PORT         server
+apiserver-port                     int     K3S_APISERVER_PORT          server
+apiserver-bind-address             value   K3S_APISERVER_BIND_ADDRESS  server
 advertise-address                  value   -                           server
 advertise-port                     int     -                           server
 tls-san                            list    -                           server
@@ -83,6 +81,7 @@ servicelb-namespace                value   -                           server
 write-kubeconfig,o                 value   K3S_KUBECONFIG_OUTPUT       server
 write-kubeconfig-mode              value   K3S_KUBECONFIG_MODE         server
 write-kubeconfig-group             value   K3S_KUBECONFIG_GROUP        server
+write-kubeconfig-name              value   K3S_KUBECONFIG_NAME         server
 helm-controller-arg                list    -                           server
 helm-job-image                     value   -                           server
 agent-token                        value   K3S_AGENT_TOKEN             server
@@ -109,7 +108,6 @@ etcd-snapshot-schedule-cron        value   -                           server
 etcd-snapshot-retention            int     -                           server
 etcd-snapshot-reconcile-interval   value   -                           server
 etcd-snapshot-dir                  value   -                           server
-etcd-snapshot-restrictions         value   -                           server
 etcd-snapshot-compress             switch  -                           server
 etcd-s3                            switch  -                           server
 etcd-s3-endpoint                   value   -                           server
@@ -148,6 +146,17 @@ data-dir,d                         value   K3S_DATA_DIR                rotate
 server,s                           value   K3S_URL                     rotate
 token,t                            value   K3S_TOKEN                   rotate
 new-token                          value   -                           rotate
+config,c                           value   K3S_CONFIG_FILE             snapshot
+debug                              switch  K3S_DEBUG                   snapshot
+log,l                              value   -                           snapshot
+alsologtostderr                    switch  -                           snapshot
+node-name                          value   K3S_NODE_NAME               snapshot
+data-dir,d                         value   K3S_DATA_DIR                snapshot
+etcd-token,t                       value   -                           snapshot
+etcd-server,s                      value   -                           snapshot
+dir,etcd-snapshot-dir              value   -                           snapshot
+name                               value   -                           snapshot
+s3,etcd-s3                         switch  -                           snapshot
 """
 
 
@@ -170,13 +179,13 @@ def _flags(command: str) -> dict[str, Flag]:
     for line in TABLE.strip().splitlines():
         names, kind, variable, where = line.split()
         name, _, short = names.partition(",")
-        if where == command or (where == "both" and command != "rotate"):
+        if where == command or (where == "both" and command in ("server", "agent")):
             flags[name] = Flag(name, short, kind, "" if variable == "-" else variable)
     return flags
 
 
-FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate")}
-"""The flags of each command; `rotate` is `k3s token rotate`."""
+FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate", "snapshot")}
+"""The flags of each command; `rotate` is `k3s token rotate`, and `snapshot` has some of `etcd-snapshot save`."""
 
 _TRUE = ("1", "t", "T", "true", "TRUE", "True")
 _FALSE = ("0", "f", "F", "false", "FALSE", "False")
@@ -205,6 +214,10 @@ class Options:
     def is_set(self, name: str) -> bool:
         return self.value(name) in _TRUE
 
+    def adopt(self, settings: Mapping[str, str]) -> None:
+        """Add settings that come from a server, under the names of its flags."""
+        self._values |= {name: [value] for name, value in settings.items()}
+
     def component(self, flag: str, key: str, default: str) -> str:
         """Return the last `value` of `--<flag> key=value`, for flags like --kubelet-arg."""
         pairs = [text.partition("=") for text in self._values.get(flag, [])]
@@ -214,6 +227,7 @@ class Options:
 def _parse(flags: Mapping[str, Flag], argv: Sequence[str]) -> dict[str, list[str]]:
     names = {name: flag for flag in flags.values() for name in (flag.name, flag.short) if name}
     values: dict[str, list[str]] = {}
+    used = set()
     rest = list(argv)
     while rest and rest[0].startswith("-") and rest[0] not in ("-", "--"):
         text = rest.pop(0)
@@ -228,6 +242,9 @@ def _parse(flags: Mapping[str, Flag], argv: Sequence[str]) -> dict[str, list[str
                 raise UsageError(f"flag needs an argument: -{name}")
             value = rest.pop(0)
         values.setdefault(flag.name, []).append(_checked(flag, value))
+        used.add(name)
+        if {flag.name, flag.short} <= used:
+            raise UsageError(f"Cannot use two forms of the same flag: {flag.short} {flag.name}")
     return values
 
 

@@ -21,6 +21,7 @@ from kairos_testing.k3s.api import Api, ErrorAnswer
 from kairos_testing.k3s.guest import keep_to_loopback
 from kairos_testing.k3s.lists import Collection
 from kairos_testing.k3s.log import Fatal, log
+from kairos_testing.k3s.network import bracketed
 
 MAX_REQUEST = 1 << 20
 """The maximum size of a request in bytes, which bounds the memory that a client can use."""
@@ -91,7 +92,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         body = self._body()
         if path in ("/ping", "/cacerts"):
             return "pong" if path == "/ping" else self.authority
-        if path.startswith("/v1-k3s/"):
+        if path.startswith("/v1-k3s/") or path == "/db/snapshot":
             return self._supervisor(path.removeprefix("/v1-k3s/"), body)
         subject = self._subject()
         if ("organizationName", "system:nodes") in subject:
@@ -183,10 +184,10 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             self.api.remove_member(str(body.get("name")))
         return json.dumps(self.api.store.members())
 
-    def _supervisor(self, path: str, body: Mapping[str, Any]) -> str:
-        user = "node" if path == "node" else "server"
+    def _supervisor(self, path: str, body: Mapping[str, Any]) -> str:  # noqa: PLR0911 - one for each route
+        users = {"node": ("node",), "config": ("node", "server")}.get(path, ("server",))
         name = self.headers.get("k3s-Node-Name", "")
-        if not self.api.is_admitted(user, self.headers.get("Authorization", ""), name):
+        if not any(self.api.is_admitted(user, self.headers.get("Authorization", ""), name) for user in users):
             log(
                 "error",
                 f"Failed to authenticate request from {self.client_address[0]}: invalid username/password",
@@ -206,6 +207,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return json.dumps(self.api.store.copy())
         if path == "write" and self.command == "POST":
             return json.dumps(leader.write_for_follower(self.api, body))
+        if path == "/db/snapshot" and self.command == "POST":
+            return self.api.save_snapshot(body)
         if path == "token" and self.command == "PUT":
             self.api.rotate(str(body.get("newToken", "")))
             return ""
@@ -306,7 +309,8 @@ def listen(bind: str, port: int, api: Api, tls: Path) -> http.server.ThreadingHT
     try:
         listener = (_DualListener if dual else _Listener)((bind, port), handler)
     except OSError as error:
-        raise Fatal(f"failed to listen on {bind or '0.0.0.0'}:{port}: listen tcp: bind: {error.strerror}") from None
+        reason = f"listen tcp {bracketed(bind)}:{port}: bind: {os.strerror(error.errno or 0).lower()}"
+        raise Fatal(f"Error: preparing server: failed to start supervisor listener: {reason}") from None
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=str(tls / "client-ca.crt"))
     context.verify_mode = ssl.CERT_OPTIONAL
     context.load_cert_chain(tls / "serving-kube-apiserver.crt", tls / "serving-kube-apiserver.key")

@@ -16,6 +16,7 @@ from pathlib import Path
 from kairos_testing.k3s import START_TIME_FILE
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal, log
+from kairos_testing.k3s.network import bracketed, kubelet_loopback, node_addresses
 from kairos_testing.k3s.pair import write_private
 from kairos_testing.k3s.store import Heartbeat
 
@@ -49,26 +50,21 @@ def wait_for_start_time(places: Places, stop: threading.Event) -> None:
             stop.wait(min(left, 1.0))
 
 
-def check_interface(options: Options) -> None:
-    interface = options.value("flannel-iface")
-    if interface and not Path("/sys/class/net", interface).exists():
-        raise Fatal(f"Error: unable to find interface {interface}: route ip+net: no such network interface")
-
-
 def heartbeat_of(options: Options, places: Places, roles: tuple[str, ...]) -> Heartbeat:
     """Build the heartbeat message of this node. Raises Fatal for a node address that k3s would reject."""
     name = options.value("node-name") or socket.gethostname().lower()
     if options.is_set("with-node-id"):
         name = f"{name}-{_kept_secret(places.root / 'etc/rancher/node/id', 4)}"
     password = _kept_secret(places.root / "etc/rancher/node/password", 16)
-    address = (options.values("node-ip") or [_first_address()])[0]
+    address = (node_addresses(options) or [_first_address()])[0]
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             socket.inet_pton(family, address)
         except OSError:
             continue
-        return Heartbeat(name, password, address, roles, tuple(options.values("node-label")))
-    raise Fatal(f"invalid node-ip {address}")
+        labels = tuple(options.values("node-label"))
+        return Heartbeat(name, password, address, roles, labels, tuple(options.values("node-taint")))
+    raise Fatal(f"Error: invalid node-ip: invalid ip format '{address}'")
 
 
 def _kept_secret(path: Path, size: int) -> str:
@@ -93,18 +89,8 @@ def serve_kubelet_health(options: Options) -> None:
     A free port is open when this returns, and so before any later line of the log.
     """
     port = int(options.component("kubelet-arg", "healthz-port", "10248"))
-    loopback = "::1" if _is_ipv6_first(options.values("node-ip")) else "127.0.0.1"
-    host = options.component("kubelet-arg", "healthz-bind-address", loopback)
+    host = options.component("kubelet-arg", "healthz-bind-address", kubelet_loopback(options))
     threading.Thread(target=_serve_health, args=(host, port, _open_health_port(host, port)), daemon=True).start()
-
-
-def server_loopback(options: Options) -> str:
-    """Return a server's loopback address, in the family of the first range of Services (Control.Loopback)."""
-    return "::1" if _is_ipv6_first(options.values("service-cidr") or options.values("node-ip")) else "127.0.0.1"
-
-
-def _is_ipv6_first(addresses: list[str]) -> bool:
-    return bool(addresses) and ":" in addresses[0]
 
 
 def serve_registry(address: str, ports: Iterable[int]) -> None:
@@ -139,11 +125,6 @@ def _serve_health(host: str, port: int, server: http.server.ThreadingHTTPServer 
         time.sleep(HEALTH_AGAIN)
         server = _open_health_port(host, port)
     server.serve_forever()
-
-
-def bracketed(address: str) -> str:
-    """Return an address as the host of a URL."""
-    return f"[{address}]" if ":" in address else address
 
 
 class _Ipv6Server(http.server.ThreadingHTTPServer):

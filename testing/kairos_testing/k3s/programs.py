@@ -34,7 +34,8 @@ def unpack_programs(argv: Sequence[str], environment: Mapping[str, str]) -> None
         return
     data.mkdir(parents=True, exist_ok=True)
     log("info", f"Acquiring lock file {data / '.lock'}")
-    with (data / ".lock").open("w") as lock:
+    (data / ".lock").touch(mode=0o600)
+    with (data / ".lock").open() as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not (data / name).exists():
             _unpack(data / name)

@@ -22,12 +22,12 @@ _WARNING = (
 def rotate(options: Options, environment: Mapping[str, str]) -> None:
     """Request a token rotation with the old token (default: the local server's token). Raises Fatal, OSError."""
     print(_WARNING)
-    saved = Places.of(options, environment).data / "server" / "token"
+    saved = Places.of(options, environment).root / "var/lib/rancher/k3s/server/token"  # k3s ignores --data-dir here
     token = options.value("token") or saved.read_text().strip()
     try:
         access = Access.validated(options.value("server", "https://127.0.0.1:6443"), token, "server")
         access.ask("PUT", "/v1-k3s/token", {"newToken": options.value("new-token")})
     except (JoinRefusal, Unreachable) as error:
-        raise Fatal(str(error)) from None
+        raise Fatal(f"Error: {error}") from None
     time.sleep(PROPAGATION)
     print("Token rotated, restart k3s nodes with new token")

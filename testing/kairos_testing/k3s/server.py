@@ -6,20 +6,23 @@ import hashlib
 import json
 import re
 import secrets
+import shutil
 import threading
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from http import HTTPStatus
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from kairos_testing.k3s import objects, running_version
+from kairos_testing.k3s import objects, running_version, version_with_commit
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
 from kairos_testing.k3s.authority import is_current, issue, new_authority
 from kairos_testing.k3s.critical import critical_settings, mismatches
+from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
 from kairos_testing.k3s.deploy import Deployer, write_charts
 from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files
 from kairos_testing.k3s.flags import Options
@@ -27,24 +30,25 @@ from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
 from kairos_testing.k3s.kubeconfig import format_kubeconfig
 from kairos_testing.k3s.listener import listen
-from kairos_testing.k3s.log import Fatal, Shutdown, log
+from kairos_testing.k3s.log import Fatal, Shutdown, log, log_kubelet_start, log_server_start
+from kairos_testing.k3s.network import bracketed, check_network, server_loopback, write_flannel_settings
 from kairos_testing.k3s.node import (
     Places,
-    bracketed,
-    check_interface,
     heartbeat_of,
     notify_systemd,
     serve_kubelet_health,
-    server_loopback,
     wait_for_start_time,
 )
 from kairos_testing.k3s.pair import Pair, authority_hash, write_private
 from kairos_testing.k3s.requirements import check_cgroups, check_etcd_step, format_passwords, reconcile_passwords
-from kairos_testing.k3s.server_options import agent_password, check, grace_of, kind_of, open_store
+from kairos_testing.k3s.server_options import agent_password, check, grace_of, kind_of, open_store, roles_of
+from kairos_testing.k3s.snapshots import save_snapshot
 
 _BOOTSTRAP_TOKEN = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}")
 _PREPARING = "Error: preparing server: "
 _BOOTSTRAPPING = f"{_PREPARING}failed to bootstrap cluster data: "
+_CHECKING = f"{_BOOTSTRAPPING}failed to check if bootstrap data has been initialized: "
+_JOINING = "etcd cluster join failed: "
 NEWS_PAUSE = 0.3
 """Seconds between syncs with the other servers."""
 
@@ -63,27 +67,29 @@ class Server:
     HAS_PASSWORD_FILE = True
     """Whether the server keeps `cred/passwd`, and compares it with the datastore."""
 
+    HAS_LOG_OF_K3S = True
+    """Whether a start logs the harmless errors of k3s."""
+
     KEEPS_CERTIFICATES = True
     """Whether a start replaces only the certificates that expire soon, as in k3s."""
 
     def __init__(self, options: Options, environment: Mapping[str, str]) -> None:
         """Check the options and open the state. Raises Fatal."""
-        check(options)
-        log("info", f"Starting k3s {running_version()}")
         self._options = options
         self._places = Places.of(options, environment)
         self._directory = self._places.data / "server"
         self._tls = self._directory / "tls"
-        self._forget_membership()
+        check(options, self._directory)
+        log("info", f"Starting k3s {version_with_commit()}")
+        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._store = open_store(options, self._directory)
         self._kind = kind_of(options, self._directory)
-        etcd = ("etcd",) if self._kind == "etcd" else ()
         if self._store.kind == "etcd":
             check_etcd_step(self._store.version, is_restore=bool(options.value("cluster-reset-restore-path")))
-        if not options.is_set("disable-agent"):
+        if not options.is_set("disable-agent") and not options.is_set("cluster-reset"):
             check_cgroups(options, self._places.root)
-        check_interface(options)
-        self._me = heartbeat_of(options, self._places, ("control-plane", *etcd, "master"))
+            check_network(options)
+        self._me = heartbeat_of(options, self._places, roles_of(self._kind))
         self._flannel = Flannel.asked_for(options, environment, self._places.root, self._me.ip)
         self._password = ""
         self._port = int(options.value("https-listen-port", "6443"))
@@ -96,18 +102,21 @@ class Server:
         if self._options.is_set("cluster-reset"):
             self._reset()
             return
-        (self._directory / "db" / "reset-flag").unlink(missing_ok=True)
+        (self._directory / RESET_FLAG).unlink(missing_ok=True)
         self._password = self._enter_cluster()
         self._issue_certificates()
         passwords = self._password, agent_password(self._options) or self._password
         api = Api(self._store, self._me.name, passwords, grace=grace_of(self._options))
         api.members_are_nodes = self.MEMBERS_ARE_NODES
         api.rotate = self._rotate
+        api.save_snapshot = partial(save_snapshot, self._options, self._directory, self._me.name)
         api.port = self._port
         api.critical = critical_settings(self._options)
         api.has_custom_cni = self._options.value("flannel-backend") == "none"
         listener = listen(self._options.value("bind-address"), self._port, api, self._tls)
         threading.Thread(target=listener.serve_forever, daemon=True).start()
+        if self.HAS_LOG_OF_K3S:
+            log_server_start()
         api.is_member = False
         api.is_member = self._become_member(stop)
         if not api.is_member:
@@ -129,45 +138,49 @@ class Server:
         self._end_if_removed()
         token = join_token(self._options) or _saved_token(self._directory)
         if self._store.is_new and self._options.value("server") and self._kind == "etcd":
-            self._fetch_state(token)
+            self._fetch_state(join_token(self._options))
         password = token.rpartition(":")[2] if token.startswith("K10") else token
         password = password or secrets.token_hex(16)
         is_new = self._store.is_new
         fresh = self._authorities() if is_new else {}
         kept = self._store.initialise(self._kind, password, fresh)
         objects.answer(self._store, "GET", "/api/v1/namespaces", {})  # creates the built-in namespaces
-        for name, text in kept.items():
-            write_private(self._tls / name, text)
+        self._reconcile_files(kept, is_new=is_new)
         found = authority_hash(kept["server-ca.crt"])
         if token.startswith("K10") and token[3:67] != found:
             mismatch = f"{token[3:67]} != {found}"
             raise Fatal(f"{_PREPARING}token CA hash does not match the Cluster CA certificate hash: {mismatch}")
-        if self.HAS_PASSWORD_FILE:
-            wanted = format_passwords(agent_password(self._options))
-            reconcile_passwords(self._directory / "cred/passwd", *self._store.passwords(wanted), wanted)
-        self._share_encryption_key(is_new=is_new)
         external = self._options.values("node-external-ip")
         self._store.serve(running_version(), self._options.value("advertise-address") or (*external, self._me.ip)[0])
         return password
 
-    def _share_encryption_key(self, *, is_new: bool) -> None:
-        """Store the key of a new cluster, or take it from the datastore. A later key stays on this server's disk."""
+    def _reconcile_files(self, authorities: Mapping[str, str], *, is_new: bool) -> None:
+        """Write the datastore's files to the disk. An encryption key that comes later stays on this server's disk."""
         if is_new:
             ensure_encryption_key(self._options, self._directory)
         stored = self._store.credentials(read_encryption_files(self._directory) if is_new else {})
-        for name, text in stored.items():
-            write_private(self._directory / name, text)
+        files = {self._tls / name: text for name, text in authorities.items()}
+        files |= {self._directory / name: text for name, text in stored.items()}
+        if self.HAS_PASSWORD_FILE:
+            passwd = self._directory / "cred/passwd"
+            wanted = format_passwords(agent_password(self._options))
+            passwords, stored_at = self._store.passwords(wanted)
+            if self._options.is_set("cluster-reset"):  # the datastore wins
+                write_private(passwd, wanted)
+            else:
+                check_not_newer(files, stored_at)
+                reconcile_passwords(passwd, passwords, stored_at, wanted)
+        for file, text in files.items():
+            write_private(file, text)
         ensure_encryption_key(self._options, self._directory)
 
     def _fetch_state(self, token: str) -> None:
         if not token:
-            raise Fatal(f"{_PREPARING}K3S_TOKEN is required to join a cluster")
+            raise Fatal(f"{_CHECKING}token is required to join a cluster")
         try:
             access = Access.validated(self._options.value("server"), token, "server")
-        except Unreachable as error:
-            raise Fatal(f"{_PREPARING}{error}") from None
-        except JoinRefusal as error:
-            raise Fatal(f"{_PREPARING}failed to validate token: {error}") from None
+        except (JoinRefusal, Unreachable) as error:
+            raise Fatal(f"{_CHECKING}failed to validate token: {error}") from None
         log("info", "Managed etcd cluster not yet initialized")
         try:
             self._compare(json.loads(access.ask("GET", "/v1-k3s/config")))
@@ -175,7 +188,9 @@ class Server:
         except (JoinRefusal, Unreachable) as error:
             raise Fatal(f"{_BOOTSTRAPPING}{error}") from None
         if state["kind"] != "etcd":
-            raise Fatal(f"{_PREPARING}etcd disabled")
+            raise Fatal(f"{_BOOTSTRAPPING}etcd disabled")
+        if "url" in state["members"].get(self._me.name, {}):  # its data is gone, but its old member is still there
+            raise Shutdown(f"{_JOINING}duplicate node name found, please use a unique name for this node")
         self._store.merge(state)
 
     def _compare(self, theirs: Mapping[str, str]) -> None:
@@ -190,7 +205,7 @@ class Server:
     def _issue_certificates(self) -> None:
         options = self._options
         fixed = ["127.0.0.1", "::1", "localhost", "10.43.0.1", "kubernetes", "kubernetes.default"]
-        given = [*options.values("tls-san"), *options.values("node-external-ip")]
+        given = [*options.values("tls-san"), *options.values("node-ip"), *options.values("node-external-ip")]
         sans = [*fixed, self._me.name, self._me.ip, *given, options.value("advertise-address")]
         self._certify("serving-kube-apiserver", "server-ca", ("k3s", "k3s"), [san for san in sans if san])
         self._certify("client-admin", "client-ca", ("system:admin", "system:masters"))
@@ -243,7 +258,7 @@ class Server:
                 self._store.merge(json.loads(access.ask("POST", "/v1-k3s/member", member)))
             except (JoinRefusal, Unreachable) as error:
                 if UNHEALTHY not in str(error):
-                    raise Fatal(f"{_PREPARING}joining etcd cluster: {error}") from None
+                    raise Shutdown(f"{_JOINING}{error}") from None
                 log("info", f"Waiting for other members to finish joining etcd cluster: {UNHEALTHY}")
                 stop.wait(JOINED_AGAIN)
             else:
@@ -267,25 +282,30 @@ class Server:
         while not stop.is_set():
             log(
                 "info",
-                "Failed to test data store connection: this server is a not a member of the etcd cluster. "
+                "Failed to test etcd connection: this server is not a member of the etcd cluster. "
                 f"Found [{found}], expect: {_member(self._me.name, self._url)}",
             )
             stop.wait(BEAT)
 
     def _reset(self) -> None:
         """Make this server the only member of its etcd, at its present address. Raises Fatal."""
-        flag = self._directory / "db" / "reset-flag"
+        flag = self._directory / RESET_FLAG
         if self._kind != "etcd" or self._store.is_new:
             raise Fatal("the fake k3s cannot reset a datastore other than etcd")
         if flag.exists():
             raise Fatal(
-                f"{_PREPARING}start managed database: Managed etcd cluster membership was previously reset, please "
+                f"{STARTING_ETCD}Managed etcd cluster membership was previously reset, please "
                 "remove the cluster-reset flag and start k3s normally. If you need to perform another cluster reset, "
-                f"you must first manually delete the {flag} file"
+                f"you must first manually delete the file at {flag}"
             )
         self._store.reset_members(self._me.name, self._url)  # first: the snapshot may list this name as removed
-        self._enter_cluster()
         write_private(flag, "")
+        self._password = self._enter_cluster()
+        self._issue_certificates()
+        self._write_credentials()
+        backup = self._directory / f"tls-{int(time.time())}"
+        log("info", f"Cluster reset: backing up certificates directory to {backup}")
+        shutil.copytree(self._tls, backup, dirs_exist_ok=True)
         log(
             "error",
             'Shutdown request received: "Managed etcd cluster membership has been reset, restart without '
@@ -305,29 +325,15 @@ class Server:
             self._store.rotate(self._password, new)
         except ValueError as error:
             log("error", f"token error ID 1: {error}")
-            raise ErrorAnswer(HTTPStatus.INTERNAL_SERVER_ERROR, "token error ID 1") from None
-
-    @property
-    def _tombstone(self) -> Path:
-        return self._directory / "db" / "etcd" / "tombstone"
+            reason = "Internal error occurred: token error ID 1"
+            raise ErrorAnswer.with_status(HTTPStatus.INTERNAL_SERVER_ERROR, reason) from None
 
     def _end_if_removed(self) -> None:
         """If this server was removed from etcd, leave a tombstone file and shut down. Raises Fatal."""
         if self._kind == "etcd" and self._store.was_removed(self._me.name):
             if self.MEMBERS_ARE_NODES:
-                write_private(self._tombstone, "")
+                write_private(self._directory / TOMBSTONE, "")
             raise Shutdown(_REMOVED)
-
-    def _forget_membership(self) -> None:
-        """If this server was removed from etcd, rename its etcd data directory, as k3s does at startup.
-
-        This is the behaviour of v1.21 and of releases since January 2026 (k3s#4002, k3s#13623). Those between do not
-        start at all (k3s#13498), which does less harm.
-        """
-        if self._tombstone.exists():
-            log("info", "tombstone file has been detected, removing data dir to rejoin the cluster")
-            data = self._tombstone.parent
-            data.rename(data.with_name(f"etcd-old-{time.time_ns()}"))
 
     def _authorities(self) -> dict[str, str]:
         """Return the CAs for a new cluster. Reuse any CAs on disk (they outlive the datastore), or create new ones."""
@@ -395,9 +401,12 @@ class Server:
         flannel = self._flannel
         if is_node:
             self._beat(is_first=True)
+            write_flannel_settings(self._options, self._places.data)
             authority = (self._tls / "server-ca.crt").read_text()
             client = issue_identity(self._store.client_authority(), self._me.name)
             KubeletIdentity(self._places.data).save(f"https://{self._loopback}:{self._port}", authority, client)
+            if self.HAS_LOG_OF_K3S:
+                log_kubelet_start(self._me.name)
             serve_kubelet_health(self._options)
             if flannel is not None:
                 flannel.start()

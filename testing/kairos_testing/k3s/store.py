@@ -40,6 +40,7 @@ class Heartbeat:
     ip: str
     roles: tuple[str, ...]
     labels: tuple[str, ...] = ()
+    taints: tuple[str, ...] = ()
 
 
 class Store:
@@ -78,9 +79,10 @@ class Store:
             if "secrets" not in state:
                 state |= {"kind": kind, "secrets": dict(secrets), "token": _digest(token)}
             if not hmac.compare_digest(state["token"], _digest(token)):
+                step = "failed to reconcile with local datastore: " if state["kind"] == "etcd" else ""
                 raise Fatal(
-                    "Error: preparing server: failed to bootstrap cluster data: bootstrap data already found and "
-                    "encrypted with different token"
+                    f"Error: preparing server: failed to bootstrap cluster data: {step}bootstrap data already found "
+                    "and encrypted with different token"
                 )
             if kind == "etcd":  # after a conversion from SQLite
                 state["kind"] = kind
@@ -148,24 +150,30 @@ class Store:
         """Record a node's heartbeat.
 
         A node that was deleted, or that a restored snapshot lacks, registers only by its first heartbeat after a start.
+        Each start sets the node's labels and deletes none. Its taints count only when it registers.
 
         Raises PermissionError when the name belongs to another machine, unless this is a server's own node
         (`is_local`): k3s checks that one against its password file, and leaves the stored password as it is.
         """
-        with self._transaction(only_nodes=True) as state:
+        with self._transaction(only_nodes=not is_first) as state:
             old = state["nodes"].get(heartbeat.name, {})
             if "ip" not in old and not is_first:
                 return
             digest = _digest(heartbeat.password)
             if old.get("password", digest) != digest and not is_local:
                 raise PermissionError(heartbeat.name)
+            if is_first:
+                _drop_patched_labels(state, heartbeat)
+            if "ip" not in old and heartbeat.taints:
+                _set_taints(state, heartbeat.name, [_taint(text) for text in heartbeat.taints])
+            labels = {_key(text): text for text in (*old.get("labels", ()), *heartbeat.labels)}
             renewed = old.get("renewed", 0.0)
             if is_first or abs(time.time() - renewed) >= RENEW_INTERVAL:
                 renewed = time.time()
             state["nodes"][heartbeat.name] = {
                 "ip": heartbeat.ip,
                 "roles": list(heartbeat.roles),
-                "labels": list(heartbeat.labels),
+                "labels": list(labels.values()),
                 "password": old.get("password", digest),
                 "created": old.get("created") or time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()),
                 "life": old.get("life", 0),
@@ -385,6 +393,26 @@ class Store:
 
 def _parse(text: str) -> dict[str, Any]:
     return {"nodes": {}, "members": {}, "cordons": {}, "addons": {}, "records": {}, **json.loads(text)}
+
+
+def _key(label: str) -> str:
+    return label.partition("=")[0]
+
+
+def _drop_patched_labels(state: dict[str, Any], heartbeat: Heartbeat) -> None:
+    """Let the labels of a starting node replace those with the same keys that were set through the API."""
+    _, is_cordoned, labels = state.get("patches", {}).get(heartbeat.name, (0, False, []))
+    own = {_key(text) for text in heartbeat.labels}
+    kept = [text for text in labels if _key(text) not in own]
+    if kept != labels:
+        state["patches"][heartbeat.name] = [time.time(), is_cordoned, kept]
+
+
+def _taint(text: str) -> dict[str, str]:
+    """Parse KEY=VALUE:EFFECT, in which the value is optional."""
+    pair, _, effect = text.rpartition(":")
+    key, _, value = pair.partition("=")
+    return {"key": key, "value": value, "effect": effect} if value else {"key": key, "effect": effect}
 
 
 def _set_taints(state: dict[str, Any], name: str, taints: list[Any]) -> None:

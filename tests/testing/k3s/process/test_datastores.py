@@ -109,7 +109,7 @@ def test_etcd_keeps_a_members_address_until_it_is_reset(server: Node) -> None:
     server.address = "127.0.0.9"
     server.start("server")
     server.wait(
-        "this server is a not a member of the etcd cluster. "
+        "this server is not a member of the etcd cluster. "
         "Found [first-a7937b64=https://127.0.0.1:2380], expect: first-a7937b64=https://127.0.0.9:2380"
     )
     assert server.nodes() == {}
@@ -142,24 +142,20 @@ def test_an_etcd_member_with_a_new_address_can_rejoin_after_its_node_is_deleted(
 
 
 def test_a_deleted_server_rejoins_only_with_the_server_flag(server: Node, second: Node) -> None:
-    for again, everybody in (
-        (["server", f"--server={second.url}"], {"first": True, "second": True}),
-        (["server", "--cluster-init"], {"first": True}),
-    ):
-        second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
-        assert server.process
-        assert server.process.wait(15) != 0
-        second.until(lambda: second.nodes() == {"second": True})
-        server.start(*again, K3S_TOKEN=server.token)
-        server.until(lambda nodes=everybody: server.nodes() == nodes)
-    log = (server.root / "log").read_text()
-    assert log.count("please restart k3s to rejoin the cluster") == log.count("tombstone file has been detected") == 2
+    second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
+    assert server.process
+    server.process.wait(15)
+    second.until(lambda: second.nodes() == {"second": True})
+    refused = server.run("server", "--cluster-init", K3S_TOKEN=server.token)
+    assert (refused.returncode, "tombstone file has been detected but --server is empty" in refused.stderr) == (1, True)
+    server.start("server", f"--server={second.url}", K3S_TOKEN=server.token)
+    server.until(lambda: server.nodes() == {"first": True, "second": True})
 
 
 def test_a_removed_server_shuts_down_without_a_fatal_log_line(server: Node, second: Node) -> None:
     second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
     assert server.process
-    assert server.process.wait(15) == 1
+    assert server.process.wait(15) == 0
     log = (server.root / "log").read_text()
     assert 'level=error msg="Shutdown request received: \\"this node has been removed from the cluster' in log
     assert "level=fatal" not in log
@@ -180,7 +176,7 @@ def test_a_conversion_keeps_an_old_lease_for_ever_and_the_external_address_is_ad
     node.start("server")
     node.wait("k3s is up and running")
     assert (
-        "connection refused"
+        "failed to get CA certs"
         in node.run("etcd-snapshot", "save", f"--etcd-server=https://127.0.0.1:{free_port()}").stderr
     )
     started_again(node, "--cluster-init", "--node-external-ip=192.168.1.5")

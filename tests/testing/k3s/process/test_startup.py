@@ -56,7 +56,7 @@ def test_the_admin_certificate_gives_access_to_health_and_nodes(server: Node) ->
     assert server.run("kubectl", "get", "--raw", "/readyz").stdout.strip() == "ok"
     server.until(lambda: server.nodes() == {"first": True})
     wide = server.run("kubectl", "get", "nodes", "-o", "wide").stdout
-    assert "control-plane,etcd,master" in wide
+    assert "control-plane,etcd " in wide
     assert "127.0.0.1" in wide
 
 
@@ -80,11 +80,7 @@ def test_a_joined_agent_becomes_not_ready_when_it_dies(make: Callable[[str], Nod
     [
         (["agent"], {}, "--token is required"),
         (["agent", "--token=x"], {}, "--server is required"),
-        (
-            ["server", "--cluster-init", "--server=https://a:1"],
-            {},
-            "--cluster-init cannot be used with --server",
-        ),
+        (["server", "-t=hidden", "--token=hidden"], {}, "Cannot use two forms of the same flag"),
         (["server", "--unknown"], {}, "flag provided but not defined: -unknown"),
         (["server", "--flannel-iface=nic9", "--node-ip=127.0.0.1"], {}, "unable to find interface nic9"),
         (["server", "--node-ip=not-an-ip"], {}, "invalid node-ip"),
@@ -94,7 +90,11 @@ def test_a_joined_agent_becomes_not_ready_when_it_dies(make: Callable[[str], Nod
             {},
             "failed to get CA certs",
         ),
-        (["server", "--server=https://127.0.0.1:1", "--node-ip=::1"], {}, "K3S_TOKEN is required to join"),
+        (
+            ["server", "--cluster-init", "--server=https://127.0.0.1:1", "--node-ip=::1"],
+            {},
+            "token is required to join",
+        ),
         (["server"], {"K3S_DATASTORE_ENDPOINT": "mysql://user:hidden@db"}, "no driver for mysql://"),
         (["server", "--cluster-reset"], {}, "cannot reset"),
     ],
@@ -157,7 +157,7 @@ def test_config_file_keys_act_as_flags_and_override_the_environment(make: Callab
 def test_a_server_exits_if_its_port_is_in_use(server: Node, make: Callable[[str], Node]) -> None:
     port = f"--https-listen-port={server.port}"
     done = make("b").run("server", port, "--node-ip=127.0.0.1", K3S_TOKEN="x")
-    assert "Address already in use" in done.stderr
+    assert "address already in use" in done.stderr
 
 
 @pytest.mark.parametrize(

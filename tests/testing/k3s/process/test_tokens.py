@@ -125,7 +125,7 @@ def test_after_a_token_rotation_other_servers_need_the_token_flag_to_restart(ser
 def test_a_token_in_the_form_of_a_bootstrap_token_is_refused(server: Node) -> None:
     old = server.token
     done = server.run("token", "rotate", f"--server={server.url}", "--new-token=abcdef.0123456789abcdef")
-    assert "500 Internal Server Error" in done.stderr
+    assert "token error ID" in done.stderr
     assert server.token == old
 
 
