@@ -115,6 +115,15 @@ class Datastore(ABC):
         again after `Engine.apply`, since that would discard the writes in between.
         """
 
+    async def check_restored(self) -> str:
+        """Ask this master's ready API server whether it has the data of the last `restore` or conversion.
+
+        Return "" if it has, if it had at an earlier call, or if there was none. Otherwise say what is wrong and
+        what to do, as the rest of the sentence "The master runs, but …". Raise EngineError if it does not answer.
+        `RestoreCheck` does all this. The commands report success only after it.
+        """
+        return ""
+
     async def token_digest(self) -> str:
         """Return a hash of the token that unlocks an external database, or "" if there is none.
 

@@ -90,8 +90,8 @@ def version_of(snapshot: Path) -> tuple[int, ...]:
     return tuple(map(int, facts.get(b"clusterVersion", b"").split(b".")))
 
 
-def copy_for_restore(snapshot: Path, target: Path) -> None:
-    """Copy a snapshot, and advance its revision (see `restored_revision`). Also clears alarms, such as "no space".
+def copy_for_restore(snapshot: Path, target: Path) -> int:
+    """Copy a snapshot, advance its revision (see `restored_revision`), and return that. Also clears all alarms.
 
     etcd continues after the last compacted revision. Its own tool for this is missing in k3s, k0s and older images.
 
@@ -111,6 +111,7 @@ def copy_for_restore(snapshot: Path, target: Path) -> None:
         revision = restored_revision(REVISION.unpack_from(latest)[0], time.time())
         database.replace_buckets({b"meta": meta | {_COMPACTED: REVISION.pack(revision, b"_", 0)}, b"alarm": {}})
         _append_digest(file)
+    return revision
 
 
 def _append_digest(file: BinaryIO) -> None:

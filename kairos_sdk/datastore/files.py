@@ -39,6 +39,8 @@ class SnapshotFiles:
     def __init__(self, directory: Path, kind: str) -> None:
         self._directory = directory
         self.kind = kind
+        self.exported_revision = 0
+        """The revision that `export_data` has given to its last copy."""
         self._data = directory / f"{kind}.db"
 
     @classmethod
@@ -138,7 +140,7 @@ class SnapshotFiles:
         The copy has a higher revision number, so that running clients notice the restore.
         """
         _write_private(target, b"")
-        await finish_in_thread(_FORMATS[self.kind].copy_for_restore, self._data, target)
+        self.exported_revision = await finish_in_thread(_FORMATS[self.kind].copy_for_restore, self._data, target)
         await finish_in_thread(sync_to_disk, target, target.parent)
 
     def export_keys(self, base: Path, names: Iterable[str]) -> list[Path]:

@@ -1,4 +1,4 @@
-"""Makes single gRPC calls with small messages. k3s' etcd speaks nothing else on its client port.
+"""Makes gRPC calls with small requests. k3s' etcd speaks nothing else on its client port.
 
 A gRPC library would add a large binary dependency for a few calls.
 Sources: RFC 9113 (HTTP/2), RFC 7541 section 6.2.2 (literal headers), grpc's PROTOCOL-HTTP2, protobuf.dev (encoding).
@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
+from contextlib import aclosing
 from pathlib import Path
 
 from kairos_sdk.host.loopback import on_loopback
 
-__all__ = ["RefusedError", "call", "encode", "integers", "parts", "tls_context"]
+__all__ = ["RefusedError", "call", "encode", "integers", "parts", "stream", "tls_context"]
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
@@ -24,6 +25,7 @@ _RESET = 3
 _SETTINGS = 4
 _PING = 6
 _GOAWAY = 7
+_WINDOW_UPDATE = 8
 
 # Their flags. A bit's meaning depends on the frame type.
 _END_STREAM = 1
@@ -49,6 +51,14 @@ def tls_context(credentials: Sequence[Path], protocol: str = "h2") -> ssl.SSLCon
 
 async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) -> bytes:
     """Call a method on this machine, and return the answer. Raises OSError. The caller sets a timeout."""
+    async with aclosing(stream(port, context, method, request)) as answers:
+        async for answer in answers:
+            return answer
+    raise RefusedError("it has refused the request")
+
+
+async def stream(port: int, context: ssl.SSLContext, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
+    """Like `call`, but yield all answers. An error of the server ends them like a success."""
     headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"localhost:{port}"}
     headers |= {"content-type": "application/grpc", "te": "trailers"}
     block = b"".join(b"\0" + _text(name) + _text(value) for name, value in headers.items())
@@ -57,18 +67,21 @@ async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) 
         writer.write(_PREFACE + _frame(_SETTINGS, 0, 0, b"") + _frame(_HEADERS, _END_HEADERS, 1, block))
         writer.write(_frame(_DATA, _END_STREAM, 1, len(request).to_bytes(_PREFIX) + request))
         answer = b""
-        while len(answer) < _PREFIX + int.from_bytes(answer[1:_PREFIX]):
+        while True:
             head = await reader.readexactly(9)
             kind = head[3]
             flags = head[4]
             payload = await reader.readexactly(int.from_bytes(head[:3]))
-            if kind == _DATA:
+            if kind == _DATA and payload:
                 answer += payload
+                while len(answer) >= (end := _PREFIX + int.from_bytes(answer[1:_PREFIX])):
+                    yield answer[_PREFIX:end]
+                    answer = answer[end:]
+                writer.writelines(_frame(_WINDOW_UPDATE, 0, each, len(payload).to_bytes(4)) for each in (0, 1))
             elif kind in (_SETTINGS, _PING) and not flags & _ACK:
                 writer.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
             elif kind in (_RESET, _GOAWAY) or (kind == _HEADERS and flags & _END_STREAM):
-                raise RefusedError("it has refused the request")
-        return answer[_PREFIX:]
+                return
     except EOFError:
         raise OSError("it has closed the connection") from None
     finally:

@@ -37,8 +37,8 @@ def cluster_uid(snapshot: Path) -> str:
     return uid_of(None if is_deleted else stored)
 
 
-def copy_for_restore(snapshot: Path, target: Path) -> None:
-    """Copy a snapshot, and advance its revision (see `restored_revision`).
+def copy_for_restore(snapshot: Path, target: Path) -> int:
+    """Copy a snapshot, advance its revision (see `restored_revision`), and return that.
 
     The revision is the highest row ID. The new row also marks all earlier revisions as compacted. It must not mark its
     own, because kine's first watches begin there, nor fewer, because old kine fills every gap after the mark.
@@ -55,6 +55,7 @@ def copy_for_restore(snapshot: Path, target: Path) -> None:
             "VALUES (:revision, 'compact_rev_key', 1, 0, 0, :revision - 1, 0, x'')",
             {"revision": revision},
         )
+    return revision
 
 
 @contextmanager

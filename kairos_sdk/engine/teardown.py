@@ -14,6 +14,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.system.trees import MountPointError, delete_trees, explain_failure
+from kairos_sdk.host.data_directory import old_data_behind
 from kairos_sdk.host.mounts import mounts_below
 from kairos_sdk.service.supervisor import run_program
 
@@ -61,9 +62,13 @@ async def require_no_mounts(directories: Iterable[Path], *, own_disks: Collectio
 
 
 async def delete_data(paths: Iterable[Path], *, own_disks: Collection[Path] = ()) -> None:
-    """Call `delete_trees` in a thread. Raises EngineError, after everything else is deleted."""
+    """Call `delete_trees` in a thread. Raises EngineError, after everything else is deleted.
+
+    Data that `Disk.retire` has left on another disk is deleted with the link to it.
+    """
     with _removal_errors():
-        await asyncio.to_thread(delete_trees, paths, own_disks=own_disks)
+        found = (each for path in paths for each in (*old_data_behind(path), path))
+        await asyncio.to_thread(delete_trees, found, own_disks=own_disks)
 
 
 async def _detach(point: Path, *, has_submounts: bool) -> None:

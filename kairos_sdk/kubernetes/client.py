@@ -113,6 +113,11 @@ class KubernetesClient(ClusterObjects):
         """Return True if this version of Kubernetes serves a kind, such as "batch/v1/CronJob"."""
         return await self._request("GET", f"{path_of(kind)}?limit=1", accept=NAMES) is not None
 
+    async def resource_version(self) -> str:
+        """Return the version of a list that is read now, which is the revision of the cluster's datastore."""
+        answer = await self._request("GET", f"{path_of('Namespace')}?limit=1", accept=NAMES) or {}
+        return str(answer.get("metadata", {}).get("resourceVersion", ""))
+
     async def create(self, wanted: Object) -> Object:
         """Create an object without the owner's label, and return it. It is an error if the object exists."""
         path = path_of(kind_of(wanted), wanted["metadata"].get("namespace", ""))

@@ -10,24 +10,24 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import itertools
 import json
 import os
 import threading
-import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.host.damaged_files import is_json, keep_copy, read_intact, read_json
-from kairos_core.host.files import sync_to_disk
 from kairos_sdk.host.files import read_or_empty, replacing
 from kairos_sdk.service.definition import MARK, File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
 
 __all__ = ["Disk", "DiskState", "aside_path"]
+
+RESTORED_DATA = "restored-data.json"
+"""The file of `RestoreCheck` in an engine's state directory."""
 
 _ASIDE = ".before-kairos"
 
@@ -152,23 +152,19 @@ class Disk:
         aside.unlink(missing_ok=True)
         os.link(path, aside, follow_symlinks=False)
 
-    def retire(self, name: str) -> Path | None:
-        """Permanently rename an unused file or directory by appending a timestamp; return its new path.
+    def retire(self, name: str, own: Collection[str] = ()) -> Path | None:
+        """Permanently set an unused file or directory aside, under a name with a timestamp; return its new path.
 
-        Nothing happens when it does not exist. Raises EngineError.
+        Mounts and links stay; see `DataDirectory`, also for `own`. Nothing happens when it does not exist.
+        Raises EngineError.
         """
+        from kairos_sdk.host.data_directory import DataDirectory  # noqa: PLC0415 - rarely needed
+
         path = self.path(name)
-        stem = f"{path}.until-{time.strftime('%Y%m%d-%H%M%S')}"
-        names = (Path(f"{stem}-{number}" if number else stem) for number in itertools.count())
         try:
-            retired = next(each for each in names if not each.exists())
-            path.rename(retired)
-            sync_to_disk(path.parent)
-        except FileNotFoundError:
-            return None
+            return next(iter(DataDirectory(path, own).retire()), None)
         except OSError as error:
             raise EngineError(f"cannot rename {path}: {error.strerror}. Move it away by hand.") from None
-        return retired
 
     def forget(self) -> None:
         """Remove the service's log and `state.json`, and then the engine's directories if they are empty.
@@ -178,6 +174,7 @@ class Disk:
         service = self.state().service
         for name in (log_file(service), f"{log_file(service)}.1") if service else ():
             self.remove(name)
+        self.remove(f"{self._home.state}/{RESTORED_DATA}")
         self.remove(self._record)
         for directory in (self._home.settings, self._home.state):
             with contextlib.suppress(OSError):

@@ -55,6 +55,7 @@ async def check_datastore(engine: Engine, plan: NodePlan, directory: Path, patie
         )
     await engine.apply(restored)
     after = await _ready(engine, patience)
+    assert not (mismatch := await datastore.check_restored()), f"the restored master runs, but {mismatch}"
     assert after.join_token == before.join_token, "a restored cluster must keep its join token"
     assert await datastore.snapshot(directory / "restored") == snapshot, "a restore must start the same cluster"
     return restored
@@ -74,6 +75,7 @@ async def check_move(make: Callable[[str], EngineMachine], directory: Path, role
     plan = await datastore_of(second).restore(directory / "moved", snapshot, new.plan(role))
     await second.apply(plan)
     moved = new.join(await reached(second, EngineState.READY))
+    assert not (mismatch := await datastore_of(second).check_restored()), f"the new master runs, but {mismatch}"
     assert moved.token == join.token, "a restored cluster must keep its join token"
     found = await datastore_of(second).snapshot(directory / "restored")
     assert found.cluster_uid == snapshot.cluster_uid, "a restore must start the same cluster"

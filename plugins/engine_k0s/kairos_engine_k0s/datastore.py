@@ -20,7 +20,7 @@ from pathlib import Path
 from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, sync_to_disk
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
-from kairos_engine_k0s.former_cluster import leave_former_cluster
+from kairos_engine_k0s.former_cluster import OWN, leave_former_cluster
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS
 from kairos_engine_k0s.launch import ADMIN, CONFIG, CONTROLLER, HOME, KUBELET_CONFIG, Launch
 from kairos_engine_k0s.membership import known_authority
@@ -28,6 +28,8 @@ from kairos_engine_k0s.tokens import shared_tokens
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.engine.restore_check import RestoreCheck
+from kairos_sdk.host.data_directory import move_content
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.definition import File
@@ -58,6 +60,7 @@ class K0sDatastore(Datastore):
         self._supervisor = supervisor
         self._changing = changing
         self._prepare = prepare
+        self._restored = RestoreCheck(disk, HOME)
 
     async def snapshot(self, directory: Path) -> Snapshot:
         data, name, kind = self._controller()
@@ -112,6 +115,7 @@ class K0sDatastore(Datastore):
                     if known not in ("", files.read("ca.crt").decode().strip()):
                         await leave_former_cluster(self._disk, launch)
                     await finish_in_thread(self._move_into_place, files, launch, work / "data")
+                    await finish_in_thread(self._restored.expect, snapshot.cluster_uid, files.exported_revision)
                     if own := kubeconfig_for(self._disk, launch.data_directory, plan.attachment.node_ip or "localhost"):
                         await finish_in_thread(self._disk.write, own)
             finally:
@@ -120,6 +124,10 @@ class K0sDatastore(Datastore):
             return plan
         for_masters, for_workers = shared_tokens(tokens, launch.spec)
         return replace(plan, cluster_token=for_masters, worker_token=for_workers)
+
+    async def check_restored(self) -> str:
+        state = await asyncio.to_thread(self._disk.state)
+        return await self._restored.mismatch(f"{state.data_directory}/{ADMIN}")
 
     async def check_growth(self) -> None:
         with datastore_errors(f"read {CONTROLLER}"):
@@ -169,11 +177,11 @@ class K0sDatastore(Datastore):
                 path.chmod(0o644)  # k0s runs each component as a user of its own
         if files.kind == "etcd":
             sync_to_disk(*(new / "etcd").rglob("*"), new / "etcd")
-            (new / "etcd").rename(self._disk.path(f"{data}/etcd"))
+            move_content(new / "etcd", self._disk.path(f"{data}/etcd"))
         sync_to_disk(self._disk.path(data))
 
     def _retire(self, name: str) -> None:
-        if kept := self._disk.retire(name):
+        if kept := self._disk.retire(name, OWN):
             _log.warning("the previous k0s data %s is kept in %s", name, kept)
 
     def _controller(self) -> tuple[Path, str, str]:

@@ -40,7 +40,7 @@ from kairos_engine_k0s.configuration import spec_of
 from kairos_engine_k0s.continuity import controller_facts, has_new_worker_config, worker_config
 from kairos_engine_k0s.dual_stack import check_node_addresses
 from kairos_engine_k0s.following import RESTORED, moved_kubeconfig, restart_kube_proxy
-from kairos_engine_k0s.former_cluster import former_subnet_advice, leave_former_cluster
+from kairos_engine_k0s.former_cluster import OWN, former_subnet_advice, leave_former_cluster
 from kairos_engine_k0s.health import HealthChecker
 from kairos_engine_k0s.issuer import REVOCATIONS, TOKENS, Issuer, invalidate_tokens_of, saved_tokens
 from kairos_engine_k0s.launch import (
@@ -384,11 +384,11 @@ class K0sEngine(Engine):
     def _retire_controller(self, data_directory: str) -> None:
         """Rename a former master's etcd data and keys. They would stop k0s from rejoining as a master."""
         self._disk.remove(TOKENS)
-        if retired := self._disk.retire(f"{data_directory}/etcd"):
+        if retired := self._disk.retire(f"{data_directory}/etcd", OWN):
             _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
         if self._disk.path(f"{data_directory}/pki/ca.key").exists():
             authority = self._disk.read(f"{data_directory}/pki/ca.crt") or ""
-            self._disk.retire(f"{data_directory}/pki")
+            self._disk.retire(f"{data_directory}/pki", OWN)
             self._disk.write(File(f"{data_directory}/pki/ca.crt", authority, 0o644))  # the kubelet needs it
 
     def _remove_files(self, state: DiskState) -> None:

@@ -21,6 +21,9 @@ from kairos_sdk.service.supervisor import run_program
 CNI_CONFIG = "/etc/cni/net.d/10-kuberouter.conflist"
 """A new pod of kube-router creates this file if it is missing, and otherwise only adds the node's subnet to it."""
 
+OWN = ("etcd", "member", "member/snap", "member/wal")
+"""The directories in `pki` and `etcd` that only k0s uses. Each may be a mount point or a link."""
+
 _BRIDGE = "kube-bridge"
 _ROUTE_PROTOCOL = "17"  # of kube-router's routes
 
@@ -37,7 +40,7 @@ async def leave_former_cluster(disk: Disk, launch: Launch) -> None:
     await asyncio.to_thread(disk.remove, f"{data}/worker-profile.yaml")  # it has the addresses of the former masters
     # The last two tell the next attempt that this is unfinished.
     for name in (f"{launch.kubelet_directory}/pki", f"{data}/pki", f"{data}/{KUBELET_CONFIG}"):
-        if kept := await finish_in_thread(disk.retire, name):
+        if kept := await finish_in_thread(disk.retire, name, OWN):
             _log.warning("%s is from the former cluster, and is kept in %s", name, kept)
 
 

@@ -23,6 +23,7 @@ _FLAGS = (
     "--disable-agent",
     "--disable-scheduler",
     "--disable-controller-manager",
+    "--log=",
     "--node-name=kairos-backup-test",
     "--kube-apiserver-arg=watch-cache=false",
 )

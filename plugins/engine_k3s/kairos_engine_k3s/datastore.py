@@ -43,16 +43,14 @@ from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.data_mounts import DataMounts
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
+from kairos_sdk.engine.restore_check import RestoreCheck
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
-CONVERTS_SINCE = (1, 22, 2)
-"""The first k3s that converts SQLite. Older ones start an empty cluster (docs.k3s.io, datastore/ha-embedded)."""
-
-_MAY_NOT_CONVERT = ((1, 30, 13), (1, 31, 9), (1, 32, 5), (1, 33, 1))
+_MAY_NOT_CONVERT = ((1, 31, 9), (1, 32, 5), (1, 33, 1))
 """The last releases before the fix of k3s#12478, in which k3s exits during the conversion."""
 
 REPLAY_TIMEOUT = 45.0
@@ -85,6 +83,7 @@ class K3sDatastore(Datastore):
     def __init__(self, parts: EngineParts) -> None:
         self._parts = parts
         self._disk = parts.disk
+        self._restored = RestoreCheck(parts.disk, HOME)
 
     async def snapshot(self, directory: Path) -> Snapshot:
         launch, server = self._installed_server()
@@ -130,7 +129,8 @@ class K3sDatastore(Datastore):
         check_restorable(snapshot, "k3s", self._parts.installer.version_to_run(installed))
         if program is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
-        check_restore_space(self._disk.path(launch.data_directory), _COPIES * size)
+        for directory in self._places(launch):
+            check_restore_space(directory, _COPIES * size)
 
     async def restore(self, directory: Path, snapshot: Snapshot, plan: NodePlan) -> NodePlan:
         await self.check(snapshot, plan)
@@ -144,9 +144,8 @@ class K3sDatastore(Datastore):
                 plan = replace(plan, cluster_token=SecretStr(token), worker_token=SecretStr(agents) if agents else None)
                 launch = self._parts.launch_of(plan)
                 check_datastore(snapshot, has_external_database=launch.has_external_database)
-                if files.kind == "sqlite" and launch.has_etcd:
-                    _check_converts(version)
-                files.check_space(self._disk.path(launch.data_directory), _COPIES)
+                for place in self._places(launch):
+                    files.check_space(place, _COPIES)
                 # k3s waits for that file, which may have been lost with the old master.
                 if agents and launch.agent_token_file and not self._disk.path(launch.agent_token_file).exists():
                     await finish_in_thread(self._disk.write, File(launch.agent_token_file, f"{agents}\n"))
@@ -155,6 +154,9 @@ class K3sDatastore(Datastore):
                     await finish_in_thread(files.export_keys, self._disk.root, [_NODE_PASSWORD])
             self._disk.remove(MEMORY)
         return plan
+
+    async def check_restored(self) -> str:
+        return await self._restored.mismatch((await asyncio.to_thread(self._disk.state)).kubeconfig)
 
     async def token_digest(self) -> str:
         launch, _server = await asyncio.to_thread(self._installed_server)
@@ -165,8 +167,7 @@ class K3sDatastore(Datastore):
         return hashlib.sha256(password(token).encode()).hexdigest()
 
     async def check_growth(self) -> None:
-        if _kind(*self._installed_server()) == "sqlite":
-            _check_converts(await program_version(self._program()))
+        self._installed_server()
 
     async def prepare_growth(self, plan: NodePlan) -> None:
         async with self._parts.changing:
@@ -185,7 +186,8 @@ class K3sDatastore(Datastore):
                 snapshot = await self._stopped_snapshot(scratch, launch, server)
                 with datastore_errors("convert SQLite to etcd"):
                     files = SnapshotFiles(scratch, "sqlite")
-                    files.check_space(scratch, copies=4)
+                    for place in self._places(launch):
+                        files.check_space(place, _COPIES)
                     await self._replace(files, snapshot, launch)
             except EngineError as error:
                 raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with SQLite.") from None
@@ -199,12 +201,14 @@ class K3sDatastore(Datastore):
             await self._parts.supervisor.stop(service)
         await self._recover()
         await finish_in_thread(self._disk.remember, data_directory=launch.data_directory)
-        server = ServerDirectory(self._disk, launch.data_directory)
+        snapshots = argument_value(launch.effective, "etcd-snapshot-dir") or ""
+        server = ServerDirectory(self._disk, launch.data_directory, snapshots)
         async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
-            await fill_server(files, server.path, self._isolated(launch))
+            await fill_server(files, server, self._isolated(launch))
+            revision = files.exported_revision
             if files.kind == "sqlite" and launch.has_etcd:
                 try:
-                    await self._convert(snapshot, launch, server)
+                    revision = await self._convert(snapshot, launch, server)
                 except EngineError as error:
                     if version_numbers(version := await program_version(self._program())) not in _MAY_NOT_CONVERT:
                         raise
@@ -212,9 +216,13 @@ class K3sDatastore(Datastore):
                     raise EngineError(f"{str(error).rstrip('.')}. {cause}: upgrade Kubernetes first.") from None
             if snapshot.node_name != _node_name(launch):
                 await delete_lost_password(self._isolated(launch), server.path, _node_name(launch))
+            await finish_in_thread(self._restored.expect, snapshot.cluster_uid, revision)
 
-    async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> None:
-        """Convert SQLite to etcd in one run, since k3s would skip a failed conversion at its next start (k3s#3231)."""
+    async def _convert(self, before: Snapshot, launch: Launch, server: ServerDirectory) -> int:
+        """Convert SQLite to etcd, and return the new revision.
+
+        It must succeed in one run, since k3s would skip a failed conversion at its next start (k3s#3231).
+        """
         k3s = self._isolated(launch)
         scratch = server.path / "converted"
         await finish_in_thread(delete_expiring_keys, server.path / SQLITE)
@@ -225,9 +233,11 @@ class K3sDatastore(Datastore):
         if (await self._stopped_snapshot(scratch, launch, server)).cluster_uid != before.cluster_uid:
             raise EngineError(f"k3s started an empty cluster instead of converting SQLite to etcd (see {k3s.log}).")
         # The conversion numbers the revisions from 1 again. A restore advances them, which running clients need.
-        await finish_in_thread(delete_tree, server.path / "db")
-        await reset_etcd(SnapshotFiles(scratch, "etcd"), server.path, k3s)
+        await finish_in_thread(server.content.clear, "db")
+        converted = SnapshotFiles(scratch, "etcd")
+        await reset_etcd(converted, server, k3s)
         await finish_in_thread(delete_tree, scratch)
+        return converted.exported_revision
 
     async def _stopped_snapshot(self, directory: Path, launch: Launch, server: ServerDirectory) -> Snapshot:
         async with SnapshotFiles.create(directory, _kind(launch, server)) as files:
@@ -245,6 +255,12 @@ class K3sDatastore(Datastore):
         if agents := self._agent_token(launch):
             files.write(_AGENT_PASSWORD, password(agents).encode())
         return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
+
+    def _places(self, launch: Launch) -> list[Path]:
+        """Return the directories into which a restore copies the data. Each may be on a disk of its own."""
+        return [
+            self._disk.path(f"{launch.data_directory}/{name}") for name in ("server", "server/db", "server/db/etcd")
+        ]
 
     def _agent_token(self, launch: Launch) -> str:
         """Return the workers' token, from the source that k3s prefers. Source: k3s-io/k3s, pkg/cli/server/server.go."""
@@ -296,13 +312,6 @@ class K3sDatastore(Datastore):
 def _kind(launch: Launch, server: ServerDirectory) -> str:
     """Return the kind of this server's snapshots, or "" if it has no datastore."""
     return "external" if launch.has_external_database else server.kind or ""
-
-
-def _check_converts(version: str) -> None:
-    if (version_numbers(version) or CONVERTS_SINCE) < CONVERTS_SINCE:
-        raise EngineError(
-            f"k3s {version} cannot convert SQLite to etcd, which several masters need. Upgrade k3s to v1.22.2 or later."
-        )
 
 
 def _node_name(launch: Launch) -> str:

@@ -25,7 +25,8 @@ POLL = 0.25
 CONNECT_TIMEOUT = 2.0
 """Seconds for a connection to this machine. The kernel answers, however busy k3s is."""
 
-_ISOLATION = ("--bind-address=127.0.0.1", "--disable-agent")
+# With a --log among its settings, k3s would print nothing (pkg/cli/cmds/log_linux.go).
+_ISOLATION = ("--bind-address=127.0.0.1", "--disable-agent", "--log=")
 _PASSED_ON = ("PATH", "HOME", "LANG")
 # Standard input is a pipe from the agent. If the agent is killed, the pipe closes, and k3s is killed too.
 _WITH_AGENT = 'exec 3<&0; { read -r _ <&3; kill -KILL 0; } & exec "$@" </dev/null 3<&-'

@@ -235,7 +235,7 @@ class Launch:
         top = self.data_directory
         volumes = self.of_cluster("default-local-storage-path") or f"{top}/storage"
         kubelet = component_value(self.effective, "kubelet-arg", "root-dir") or "/var/lib/kubelet"
-        database = (f"{top}/server/db/etcd",) if self.is_server else ()
+        database = (f"{top}/server/{name}" for name in ("db/etcd", "tls", "cred") if self.is_server)
         return (top, f"{top}/agent/containerd", kubelet, volumes, *database)
 
     @property

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import logging
+from pathlib import Path
 
 from kairos_core import EngineError, NodePlan
 from kairos_engine_k3s.launch import ADOPTION_BACKUP, HAS_DATA, Launch, token_of
+from kairos_engine_k3s.server_directory import OWN, SQLITE
 from kairos_engine_k3s.token_store import TokenStore
 from kairos_sdk.engine.data_mounts import require_unmoved
 from kairos_sdk.service.arguments import argument_value
@@ -22,7 +24,7 @@ def retire_server(disk: Disk, data_directory: str) -> None:
     """
     if kubeconfig := disk.state().kubeconfig:  # an administrator's
         disk.remove(kubeconfig)
-    retired = disk.retire(f"{data_directory}/server")
+    retired = disk.retire(f"{data_directory}/server", OWN)
     if retired is not None:
         _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
 
@@ -40,7 +42,7 @@ def check_data(disk: Disk, plan: NodePlan, launch: Launch, tokens: TokenStore) -
         require_unmoved(disk, launch.data_directory, "server/db")
     server = disk.path(f"{launch.data_directory}/server")
     begins = launch.is_server and plan.join is None and not launch.has_external_database
-    is_gone = not (server / "db").exists() or (server / "db/etcd/tombstone").exists()
+    is_gone = not _has_database(server) or (server / "db/etcd/tombstone").exists()
     before = tokens.saved()  # stored outside k3s' directory, so it survives its loss
     has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
     if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
@@ -49,11 +51,16 @@ def check_data(disk: Disk, plan: NodePlan, launch: Launch, tokens: TokenStore) -
             "a new one. Mount its disk, or start another master. To lose the changes since the last backup, run: "
             "kairos restore"
         )
-    if not (server / "db").exists():  # this start is meant to create or copy the data
+    if not _has_database(server):  # this start is meant to create or copy the data
         disk.remove(HAS_DATA)
 
 
 def note_data(disk: Disk, launch: Launch) -> None:
     """Record that this server has a datastore, so that its service does not start without it."""
-    if not disk.path(HAS_DATA).exists() and disk.path(f"{launch.data_directory}/server/db").exists():
+    if not disk.path(HAS_DATA).exists() and _has_database(disk.path(f"{launch.data_directory}/server")):
         disk.write(File(HAS_DATA, ""))
+
+
+def _has_database(server: Path) -> bool:
+    """The directory `db` does not tell, because it may be an empty disk."""
+    return (server / SQLITE).exists() or (server / "db/etcd/member").exists()

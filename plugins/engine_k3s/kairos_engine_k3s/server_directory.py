@@ -1,7 +1,7 @@
 """The directory in which a k3s server keeps its datastore and keys, and how it is replaced safely.
 
-During a replacement the old directory is `server.previous`. While that exists, the new directory is incomplete and no
-client has used it, so going back loses nothing.
+During a replacement the old content is set aside. Until its end, the new content is incomplete and no client has used
+it, so going back loses nothing.
 """
 
 from __future__ import annotations
@@ -11,9 +11,8 @@ import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
-from kairos_core import sync_to_disk
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
-from kairos_sdk.host.trees import delete_tree
+from kairos_sdk.host.data_directory import DataDirectory
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
@@ -21,17 +20,27 @@ from kairos_sdk.service.supervisor import Supervisor
 SQLITE = "db/state.db"
 ETCD = "db/etcd/member/snap/db"
 
+OWN = ("cred", "db", "db/etcd", "db/etcd/member", "db/etcd/member/snap", "db/etcd/member/wal", "tls", "tls/etcd")
+"""The directories below it that have the cluster's data and keys. Each may be a mount point or a link."""
+
+_USERS = ("manifests", "static")
+"""The directories into which users put manifests and charts. k3s writes its own files there at each start."""
+
 _log = logging.getLogger(__name__)
 
 
 class ServerDirectory:
-    """The directory `server` in k3s' data directory. Stop k3s before changing it."""
+    """The directory `server` in k3s' data directory. Stop k3s before changing it.
 
-    def __init__(self, disk: Disk, data_directory: str) -> None:
+    `snapshots` is the value of `--etcd-snapshot-dir`. k3s does not create that directory, so a replacement keeps it.
+    """
+
+    def __init__(self, disk: Disk, data_directory: str, snapshots: str = "") -> None:
         self._disk = disk
-        self._name = f"{data_directory}/server"
-        self.path = disk.path(self._name)
-        self._previous = disk.path(f"{self._name}.previous")
+        self.path = disk.path(f"{data_directory}/server")
+        # k3s resolves a relative path in this directory.
+        kept = [disk.path(name) if name.startswith("/") else self.path / name for name in (*_USERS, snapshots)]
+        self.content = DataDirectory(self.path, OWN, kept)
 
     @property
     def kind(self) -> str | None:
@@ -41,60 +50,41 @@ class ServerDirectory:
     @property
     def is_interrupted(self) -> bool:
         """True if a replacement of the k3s server directory has begun, and was neither finished nor undone."""
-        return self._previous.exists()
+        return self.content.is_being_replaced
 
     @asynccontextmanager
     async def replacement(self, needed: Sequence[str] = ()) -> AsyncIterator[None]:
-        """Replace the server directory with a new directory that contains only the manifests and the `needed` files.
+        """Empty the server directory, except for the user's directories and the `needed` files.
 
         Those are the user's, such as an audit policy, which k3s' hardening guide puts into this directory.
 
-        If the `with` block fails, the old directory is put back.
+        If the `with` block fails, the old content is put back.
 
-        Otherwise the old directory is kept under another name. Raises OSError, EngineError.
+        Otherwise it is kept under another name. Raises OSError, EngineError.
         """
         try:
             await finish_in_thread(self._begin, needed)
             yield
         except BaseException:
-            await finish_in_thread(self._go_back)
+            await finish_in_thread(self.content.undo_replacement)
             raise
-        await finish_in_thread(self._commit)
+        if kept := await finish_in_thread(self.content.end_replacement):
+            _log.warning("the previous data of this k3s server is kept in %s", ", ".join(map(str, kept)))
 
     def recover(self) -> None:
         """Restore the old server directory if a crash has interrupted its replacement. Raises EngineError."""
-        if self.is_interrupted:
-            kept = self._disk.retire(self._name)  # someone may have started k3s with it by hand
-            _log.warning("a restore or conversion was interrupted, and is undone; its files are in %s", kept)
-            with datastore_errors(f"put {self._previous} back"):
-                self._go_back()
+        with datastore_errors(f"put the previous content of {self.path} back"):
+            # Someone may have started k3s with the new data by hand.
+            if self.content.has_new_data and (kept := self.content.retire()):
+                _log.warning("a restore or conversion was interrupted, and is undone; its files are in %s", kept[0])
+            self.content.undo_replacement()
 
     def _begin(self, needed: Sequence[str]) -> None:
-        self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self.path.rename(self._previous)
-        sync_to_disk(self.path.parent)
-        self.path.mkdir(mode=0o700)
-        if (self._previous / "manifests").is_dir():
-            shutil.copytree(self._previous / "manifests", self.path / "manifests", symlinks=True)
+        self.content.begin_replacement()
         for path in map(self._disk.path, needed):
-            if path.is_relative_to(self.path) and (old := self._previous / path.relative_to(self.path)).is_file():
+            if path.is_relative_to(self.path) and not path.exists() and (old := self.content.previous(path)).is_file():
                 path.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(old, path)
-
-    def _go_back(self) -> None:
-        if self.is_interrupted:
-            delete_tree(self.path)
-            self._previous.rename(self.path)
-            sync_to_disk(self.path.parent)
-
-    def _commit(self) -> None:
-        sync_to_disk(*(path for path in self.path.rglob("*") if path.is_file() or path.is_dir()), self.path)
-        if any(self._previous.iterdir()):
-            kept = self._disk.retire(f"{self._name}.previous")
-            _log.warning("the previous data of this k3s server is kept in %s", kept)
-        else:
-            self._previous.rmdir()
-            sync_to_disk(self.path.parent)
 
 
 async def recover(disk: Disk, supervisor: Supervisor) -> None:

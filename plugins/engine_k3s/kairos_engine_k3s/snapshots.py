@@ -5,25 +5,39 @@ Source: docs.k3s.io, datastore/backup-restore and cli/etcd-snapshot; k3s-io/k3s 
 
 from __future__ import annotations
 
+import asyncio
 import os
+import re
 import shutil
 import sqlite3
+import time
 import zipfile
-from collections.abc import Iterable
-from contextlib import closing
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import aclosing, closing
+from dataclasses import replace
 from pathlib import Path
 from secrets import token_hex
 
-from kairos_core import API_PORT, EngineError
+from kairos_core import EngineError
 from kairos_engine_k3s.isolated import IsolatedServer
-from kairos_engine_k3s.server_directory import ETCD, SQLITE
+from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
 from kairos_sdk.datastore.files import SnapshotFiles
+from kairos_sdk.datastore.grpc import parts, stream, tls_context
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.host.data_directory import move_content
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.supervisor import run_program
 
 TIMEOUT = 900.0
 """Seconds for k3s to save, restore or convert a datastore. Gigabytes on a memory card take minutes."""
+
+ETCD_PORT = 2379
+
+LATE_START = 15.0
+"""Seconds for which a snapshot may still appear after its command has given up. k3s cancels one that is incomplete."""
+
+POLL = 1.0
+"""Seconds between two looks for it."""
 
 REQUIRED = ("token", *(f"tls/{name}-ca.{part}" for name in ("server", "client") for part in ("crt", "key")))
 OPTIONAL = (
@@ -35,6 +49,11 @@ OPTIONAL = (
 NEW_ETCD = ("--cluster-init", "--server=")
 """The flags that start an etcd with one member. With a `--server` among its settings, k3s would join, or refuse."""
 
+_GAVE_UP = re.compile(r"context deadline exceeded|Client\.Timeout")
+_REFUSED = re.compile(r"Unauthorized|not authorized")
+_AFTER_ROTATION = "After `k3s token rotate`, k3s knows the new token only from its next start: kairos engine restart"
+_ETCD_CLIENT = ("server-ca.crt", "client.crt", "client.key")
+_ETCD_DIRECTORY = "db/etcd"
 _RESET_DONE = "restart without --cluster-reset"
 
 
@@ -44,45 +63,113 @@ async def save_etcd(  # noqa: PLR0913 - a released signature
     """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError.
 
     With `--etcd-snapshot-restrictions`, k3s saves into its default directory instead, or into the user's (`own`).
+    etcd is asked directly if k3s gives up on a large snapshot, or refuses because the token was rotated.
     """
     name = f"kairos-{token_hex(4)}"
-    command = [program, "etcd-snapshot", "save"]
-    usage = (await run_program(*command, "--help"))[1]
-    # The command also reads config.yaml, and refuses to get a flag by both of its names. 2021 had only the short ones.
-    directory, s3 = ("etcd-snapshot-dir", "etcd-s3") if "--etcd-snapshot-dir" in usage else ("dir", "s3")
-    command += [f"--data-dir={server.parent}", f"--{directory}={scratch}", f"--name={name}", f"--{s3}=false"]
-    # Since 2024 this command asks the running server, and older releases reject the flag for its address.
-    if port != API_PORT and "--etcd-server" in usage:
-        command.append(f"--etcd-server=https://127.0.0.1:{port}")
-    await finish_in_thread(scratch.mkdir, mode=0o700)
-    await run_program(*command, timeout=TIMEOUT)
+    # The command also reads config.yaml, and refuses to get a flag by both of its names.
+    flags: tuple[str, ...] = (
+        f"--data-dir={server.parent}",
+        f"--etcd-snapshot-dir={scratch}",
+        f"--name={name}",
+        "--etcd-s3=false",
+    )
+    # With a `log` in that file, it would print no error.
+    flags += (f"--etcd-server=https://127.0.0.1:{port}", "--alsologtostderr")
     places = (scratch, own or server / "db/snapshots")
-    await finish_in_thread(_collect, files, scratch, (path for place in places for path in place.glob(f"{name}-*")))
+
+    def find() -> list[Path]:
+        return [path for place in places for path in place.glob(f"{name}-*")]
+
+    await finish_in_thread(scratch.mkdir, mode=0o700)
+    try:
+        await run_program(program, "etcd-snapshot", "save", *flags, timeout=TIMEOUT)
+    except EngineError as error:
+        is_refused = bool(_REFUSED.search(str(error)))
+        if not (is_refused or _GAVE_UP.search(str(error))):
+            raise
+        if is_refused or not await _is_saved_late(find):
+            try:
+                await download_etcd([server / "tls/etcd" / each for each in _ETCD_CLIENT], scratch / f"{name}-direct")
+            except OSError as failure:
+                advice = f" {_AFTER_ROTATION}" if is_refused else ""
+                reason = f"etcd sends no snapshot either: {str(failure) or 'no answer'}"
+                raise EngineError(f"{str(error).rstrip('.')}. {reason}.{advice}") from None
+    await finish_in_thread(_collect, files, scratch, await asyncio.to_thread(find))
 
 
-async def fill_server(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
+async def download_etcd(credentials: Sequence[Path], target: Path, port: int = ETCD_PORT) -> None:
+    """Take a snapshot without k3s, which is not yet verified. Raises OSError.
+
+    Source: etcd-io/etcd, api/etcdserverpb/rpc.proto.
+    """
+    context = await asyncio.to_thread(tls_context, credentials)
+    answers = stream(port, context, "/etcdserverpb.Maintenance/Snapshot", b"")
+    with await asyncio.to_thread(target.open, "wb") as file:
+        async with asyncio.timeout(TIMEOUT), aclosing(answers):
+            async for answer in answers:
+                await finish_in_thread(file.writelines, parts(answer, 3))
+
+
+async def _is_saved_late(find: Callable[[], list[Path]]) -> bool:
+    """Wait for a snapshot whose command has given up, which it does after two minutes (pkg/cli/etcdsnapshot).
+
+    etcd writes NAME.part, and then renames it. k3s may then write NAME.zip, and deletes NAME at the end.
+    """
+    began = time.monotonic()
+    before: list[Path] = []
+    while (waited := time.monotonic() - began) < TIMEOUT:
+        found = await asyncio.to_thread(find)
+        if len(found) == 1 and found == before and found[0].suffix != ".part":
+            return True
+        if not found and waited > LATE_START:
+            break
+        before = found
+        await asyncio.sleep(POLL)
+    return False
+
+
+async def fill_server(files: SnapshotFiles, server: ServerDirectory, k3s: IsolatedServer) -> None:
     """Write a snapshot into an empty server directory. Raises EngineError, OSError, ValueError."""
-    for path in await finish_in_thread(files.export_keys, server, (*REQUIRED, *OPTIONAL)):
-        os.utime(path, (0, 0))  # k3s exits if a file differs from its copy in the datastore and is newer (k3s#4910)
+    await finish_in_thread(_export_keys, files, server.path)
     if files.kind == "sqlite":
-        await files.export_data(server / SQLITE)
+        await files.export_data(server.path / SQLITE)
     elif files.kind == "etcd":
         await reset_etcd(files, server, k3s)
 
 
-async def reset_etcd(files: SnapshotFiles, server: Path, k3s: IsolatedServer) -> None:
+async def reset_etcd(files: SnapshotFiles, server: ServerDirectory, k3s: IsolatedServer) -> None:
     """Restore a snapshot into a new etcd cluster whose only member is this server.
 
     Raises EngineError, OSError, ValueError.
     """
+    if await finish_in_thread(server.content.is_plain, _ETCD_DIRECTORY):
+        await _reset(files, server.path, k3s)
+        return
+    # k3s renames etcd's directory (pkg/etcd/etcd.go, Restore), so it gets another one on the same disk.
+    data = server.path / _ETCD_DIRECTORY / "kairos-restore"
+    await finish_in_thread(data.mkdir, mode=0o700)
+    await finish_in_thread(_export_keys, files, data / "server")
+    programs = {"K3S_DATA_DIR": str(server.path.parent)}  # k3s unpacks them there (cmd/k3s/main.go, findDataDir)
+    elsewhere = replace(k3s, environment={**k3s.environment, **programs})
+    await _reset(files, data / "server", elsewhere, f"--data-dir={data}")
+    await finish_in_thread(move_content, data / "server" / _ETCD_DIRECTORY, server.path / _ETCD_DIRECTORY)
+    await finish_in_thread(delete_tree, data)
+
+
+async def _reset(files: SnapshotFiles, server: Path, k3s: IsolatedServer, *flags: str) -> None:
     copy = server / "restored-snapshot"
     await files.export_data(copy)
     # With --etcd-s3 among its settings, k3s would look for the file in the bucket.
-    flags = (*NEW_ETCD, "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
+    flags += (*NEW_ETCD, "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
     log = await k3s.run_to_end(*flags, timeout=TIMEOUT)
     if _RESET_DONE not in log or not (server / ETCD).exists():  # the exit code differs between releases
         raise k3s.failure("k3s could not restore the etcd snapshot")
     copy.unlink()
+
+
+def _export_keys(files: SnapshotFiles, server: Path) -> None:
+    for path in files.export_keys(server, (*REQUIRED, *OPTIONAL)):
+        os.utime(path, (0, 0))  # k3s exits if a file differs from its copy in the datastore and is newer (k3s#4910)
 
 
 def delete_expiring_keys(database: Path) -> None:

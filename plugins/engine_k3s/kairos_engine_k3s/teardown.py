@@ -18,10 +18,12 @@ from pathlib import Path
 
 from kairos_engine_k3s.launch import DATA_DIRECTORY, IMPORT_CACHE, IMPORTS
 from kairos_engine_k3s.pod_cgroups import remove_pod_cgroups
+from kairos_engine_k3s.server_directory import OWN
 from kairos_sdk.engine.foreign import find_neighbor
 from kairos_sdk.engine.teardown import delete_data, unmount_below, unmount_volumes
 from kairos_sdk.errors import OperationError
 from kairos_sdk.firewall.iptables_programs import delete_chains
+from kairos_sdk.host.data_directory import old_data_behind
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.trees import remove_if_empty
 from kairos_sdk.service.supervisor import run_program
@@ -29,7 +31,10 @@ from kairos_sdk.service.supervisor import run_program
 DIRECTORIES = ("run/k3s", "run/flannel", "var/lib/kubelet")
 CNI_FILES = ("flannel", "networks/cbr0", "networks/k8s-pod-network", "results/cbr0-*", "results/cni-loopback-*")
 """The pod network's files in /var/lib/cni, which Podman and nerdctl use too."""
-DATA = ("agent", "server.until-*", "server.previous", "server.previous.until-*", "server.before-etcd", "server")
+DATA = (
+    *("agent", "server.until-*", "server.moving", "server.previous", "server.previous.until-*", "server.before-etcd"),
+    "server",
+)
 """The subdirectories of k3s' data directory that are deleted, including the copies of `server` that Kairos has made.
 
 `storage`, with the pods' local volumes, is kept."""
@@ -37,7 +42,7 @@ OWN_ARCHIVES = ("kairos-*", ".*.new")
 """Kairos' copies among the archives of images, and the incomplete ones. The user's may be the site's only copies."""
 OWN_DISKS = (
     *("agent", "agent/containerd", "agent/containerd/io.containerd.*", "agent/kubelet"),
-    *("server", "server*/cred", "server*/db", "server*/db/etcd", "server*/tls"),  # a restore renames `server`
+    *("server", *(f"server*/{name}" for name in OWN)),  # up to 0.8.0, a restore took the mounts along
 )
 """Only k3s writes to these, so a disk that is mounted there is emptied. Snapshots or images may be on a NAS."""
 UNPACKED = ("[0-9a-f]" * 64 + "*", ".lock", "cni", "current", "previous")
@@ -103,8 +108,19 @@ def _kubernetes_data(data: Path) -> Iterator[Path]:
     for directory in _without_links(_matches(data, DATA)):
         if directory == data / "agent":
             yield from sorted(set(directory.glob("*")) - {data / IMPORTS})
+        elif directory == data / "server" and (links := [name for name in OWN if (directory / name).is_symlink()]):
+            _without_links(directory / name for name in links)  # warns of each
+            yield from _all_but(directory, [directory / name for name in links])
         else:
             yield directory
+
+
+def _all_but(directory: Path, kept: Sequence[Path]) -> Iterator[Path]:
+    for entry in sorted(set(directory.iterdir()).difference(kept)):
+        if any(each.is_relative_to(entry) for each in kept):
+            yield from _all_but(entry, kept)
+        else:
+            yield entry
 
 
 async def _remove_pods(root: Path, data: Path, programs: Sequence[Path]) -> None:
@@ -172,7 +188,7 @@ def _without_links(directories: Iterable[Path]) -> list[Path]:
     """Leave out the links with which the user has moved a directory to another disk."""
     found = []
     for directory in directories:
-        if directory.is_symlink():
+        if directory.is_symlink() and not old_data_behind(directory):
             _log.warning("%s is a link, so the files in %s are not deleted", directory, directory.readlink())
         else:
             found.append(directory)

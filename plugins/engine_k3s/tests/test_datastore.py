@@ -127,14 +127,58 @@ async def test_a_failed_conversion_goes_back_to_sqlite(machine: Make, tmp_path: 
     assert [path.name for path in (master.root / SERVER).parent.glob("server*")] == ["server"]
 
 
-async def test_conversion_to_etcd_is_refused_if_k3s_is_too_old(machine: Make) -> None:
-    master = machine("master")
+@pytest.mark.parametrize("name", ["", "db", "db/etcd"], ids=["server", "db", "etcd"])
+async def test_a_linked_directory_keeps_the_data_through_a_conversion_and_a_restore(
+    machine: Make, tmp_path: Path, name: str
+) -> None:
+    master, disk = machine("master"), tmp_path / "disk"
+    link = master.root / SERVER / name
+    disk.mkdir()
+    link.parent.mkdir(parents=True)
+    link.symlink_to(disk)
     engine, _ = await begun(master, role=Role.MASTER)
-    pid = master.pid()
-    alter_k3s(master, "--version) echo k3s version v1.22.1+k3s1; exit")
-    with pytest.raises(EngineError, match=r"Upgrade k3s to v1\.22\.2"):
-        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
-    assert master.pid() == pid
+    await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+    await engine.apply(master.plan(Role.CLUSTER_INIT))
+    await reached(engine, EngineState.READY)
+    assert await datastore_of(engine).check_restored() == ""
+    await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
+    assert link.readlink() == disk
+    assert (master.root / SERVER / "db/etcd/member/snap/db").resolve().is_relative_to(disk)
+    service = await engine.service()
+    assert set(disk.glob("*.until-*")) <= {Path(each).resolve() for each in service.set_aside_data()}
+    await engine.remove()
+    assert link.is_symlink()
+    assert not list(disk.glob("*.until-*"))
+
+
+async def test_a_k3s_that_logs_to_a_file_is_restored_with_its_charts_and_snapshots(
+    machine: Make, tmp_path: Path
+) -> None:
+    master = machine("master")
+    files = {f"{SERVER}/static/charts/shop.tgz": "a chart", f"{SERVER}/my/snapshots/one": "a snapshot"}
+    settings = f"log: {tmp_path}/k3s.log\netcd-snapshot-dir: /{SERVER}/my/snapshots\n"
+    master.write({"etc/rancher/k3s/config.yaml": settings, **files})
+    engine, _ = await begun(master, role=Role.CLUSTER_INIT)
+    await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
+    assert {name: (master.root / name).read_text() for name in files} == files
+
+
+async def test_a_snapshot_that_outlasts_its_command_is_used(
+    machine: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kairos_engine_k3s.snapshots.POLL", 0.01)
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.CLUSTER_INIT)
+    alter_k3s(master, 'etcd-snapshot*stderr) "$0" "$@" --etcd-s3=false; echo context deadline exceeded >&2; exit 1')
+    assert (await datastore_of(engine).snapshot(tmp_path / "backup")).kind == "etcd"
+
+
+async def test_a_snapshot_that_k3s_refuses_after_a_rotation_names_the_restart(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.CLUSTER_INIT)
+    alter_k3s(master, "etcd-snapshot*) echo see server log for details: Unauthorized >&2; exit 1")
+    with pytest.raises(EngineError, match=r"k3s token rotate.*kairos engine restart"):
+        await datastore_of(engine).snapshot(tmp_path / "backup")
 
 
 async def test_a_conversion_to_etcd_is_undone_after_a_power_cut(machine: Make, tmp_path: Path) -> None:

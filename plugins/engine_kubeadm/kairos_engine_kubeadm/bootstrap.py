@@ -7,6 +7,7 @@ import logging
 import shutil
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from kairos_core import ClusterObjects, EngineError, NodePlan, sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
@@ -20,6 +21,7 @@ from kairos_engine_kubeadm.tokens import JoinSecrets, ca_hash_of
 from kairos_sdk.datastore.operations import datastore_errors
 from kairos_sdk.engine.teardown import delete_data
 from kairos_sdk.host.blocking import finish_in_thread
+from kairos_sdk.host.data_directory import DataDirectory, move_content, old_data_behind
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -28,6 +30,7 @@ from kairos_sdk.service.supervisor import run_program
 _RECORD = f"{paths.HOME.state}/membership.json"
 _USERS_FILES = f"{paths.HOME.state}/kept-pki"
 _KUBECONFIGS = ("admin", "super-admin", "kubelet", "bootstrap-kubelet", "controller-manager", "scheduler")
+_OWN = ("etcd", "snap", "wal")  # in the directories of the keys and of etcd's member
 _KEYS = (f"{paths.PKI}/*", f"{paths.KUBELET}/pki", *(f"/etc/kubernetes/{name}.conf" for name in _KUBECONFIGS))
 _CONFIG = f"--config={paths.KUBEADM_CONFIG}"
 _log = logging.getLogger(__name__)
@@ -93,7 +96,7 @@ class Bootstrap:
                 await finish_in_thread(self._copy_users_files, paths.PKI, _USERS_FILES)
             if before.is_master and before.is_complete:
                 for name in (self._etcd_data, paths.PKI):
-                    if kept := await finish_in_thread(self._disk.retire, name):
+                    if kept := await finish_in_thread(self._retire, name):
                         _log.warning("the files of this machine's previous control plane are kept in %s", kept)
             await self._reset()
         if plan.role.is_master:
@@ -109,6 +112,17 @@ class Bootstrap:
             revocations=plan.revocations,
         )
         await finish_in_thread(self.save, membership)
+
+    def _retire(self, name: str) -> Path | None:
+        """Set a directory aside. Nothing may stay on a disk that is attached there, since a reset empties it."""
+        kept = self._disk.retire(name, _OWN)
+        path = self._disk.path(name)
+        with datastore_errors(f"keep the files in {name}"):
+            for link in sorted(path.parent.glob(f"{path.name}.until-*")):
+                for old in filter(Path.exists, old_data_behind(link)):
+                    move_content(old, kept := link.with_name(f"{link.name}-moved"))
+                    link.unlink()
+        return kept
 
     def _copy_users_files(self, source: str, target: str) -> None:
         """Copy the files that a user has put beside kubeadm's keys, such as encryption keys. A reset deletes them."""
@@ -221,7 +235,11 @@ class Bootstrap:
 
     async def _reset(self) -> None:
         await reset_node(self._disk)
-        await self._delete([self._etcd_data])
+        if (member := self._disk.path(self._etcd_data)).is_symlink():  # the link must stay
+            with datastore_errors(f"empty {member}"):
+                await finish_in_thread(DataDirectory(member, _OWN).clear)
+        else:
+            await self._delete([self._etcd_data])
         self._disk.remove(paths.ETCD_EXPECTED)
 
     async def _delete(self, patterns: Sequence[str]) -> None:

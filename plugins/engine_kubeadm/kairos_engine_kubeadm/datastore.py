@@ -25,6 +25,7 @@ from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.memory_reserve import MemoryReserve
+from kairos_sdk.engine.restore_check import RestoreCheck
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
@@ -57,6 +58,7 @@ class KubeadmDatastore(Datastore):
         self._stop_work = stop_work
         self._reserve = reserve
         self._bootstrap = Bootstrap(disk, settings)
+        self._restored = RestoreCheck(disk, paths.HOME)
         self._member = f"{settings.etcd_directory}/member"
 
     async def snapshot(self, directory: Path) -> Snapshot:
@@ -109,11 +111,15 @@ class KubeadmDatastore(Datastore):
                 await work.reset_for_restore()
                 await finish_in_thread(files.export_keys, self._disk.path(paths.PKI), KEYS)
                 await self._bootstrap.init_with_data(current, secrets, etcd.run)
+                await finish_in_thread(self._restored.expect, snapshot.cluster_uid, files.exported_revision)
         finally:
             await etcd.clean()
         return replace(
             plan, cluster_token=secrets.master_token(), worker_token=secrets.worker_token(current.revocations)
         )
+
+    async def check_restored(self) -> str:
+        return await self._restored.mismatch(paths.ADMIN_KUBECONFIG)
 
     async def prepare_growth(self, plan: NodePlan) -> None:
         """Upload the cluster's keys, which a single master does not keep in the cluster, before another one joins."""

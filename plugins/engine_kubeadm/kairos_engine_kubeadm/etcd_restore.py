@@ -20,6 +20,7 @@ from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.engine.manifests import format_manifest
+from kairos_sdk.host.data_directory import move_content
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -89,8 +90,7 @@ class EtcdRestore:
         member = self._disk.path(f"{self._directory}/data/member")
         target = self._disk.path(self._directory).parent
         sync_to_disk(*member.rglob("*"), member)
-        member.rename(target / "member")
-        sync_to_disk(target)
+        move_content(member, target / "member")
 
     def _logs(self, container: str) -> list[Path]:
         """Return a container's log files, one for each start. Source: kubernetes.io, cluster-administration/logging."""

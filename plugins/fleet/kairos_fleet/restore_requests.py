@@ -134,6 +134,9 @@ class Progress:
     `message` is the reason of a failure, or the result of a task that is done. `code` tells programs the
     reason: `NO_RELEASE`, or "other". It is empty without a failure, and from 0.3.0.
     A master `is_starting` until its Kubernetes is ready for the first time in this generation.
+
+    After a restore or a growth, the master `is_ready` only once its API server has shown the right data. If it has
+    other data, `mismatch` says which. Up to 0.8.0, no node `checks_data`.
     """
 
     generation: int = 0
@@ -144,6 +147,8 @@ class Progress:
     message: str = ""
     code: str = ""
     is_starting: bool = False
+    checks_data: bool = False
+    mismatch: str = ""
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Progress:

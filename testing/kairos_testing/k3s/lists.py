@@ -40,9 +40,9 @@ _Change = tuple[Any, Any]
 
 
 class _History:
-    def __init__(self) -> None:
+    def __init__(self, revision: int) -> None:
         self.lock = threading.Lock()
-        self.version = time.time_ns()  # above all versions of an earlier process
+        self.version = revision or time.time_ns()  # above all versions of an earlier process
         self.objects: dict[str, Any] = {}
         self.changes: deque[_Change] = deque(maxlen=HISTORY)
 
@@ -72,7 +72,7 @@ class Collection:
         self._resource = resource
         self._snapshot = snapshot
         self._namespace = namespace
-        self._history: _History = store.histories.setdefault(resource, _History())
+        self._history: _History = store.histories.setdefault(resource, _History(store.revision))
 
     def page(self, query: str) -> dict[str, Any]:
         """Answer a list request. Raises ErrorAnswer."""

@@ -19,13 +19,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_testing.database_files import read_database, read_leases, write_database
+from kairos_testing.database_files import read_database, read_leases, read_revision, write_database
 from kairos_testing.k3s.log import Fatal
 from kairos_testing.k3s.pair import Pair, write_private
 from kairos_testing.k3s.requirements import etcd_of
 
 LEASE = 15
 """Seconds that an API server stays an endpoint without renewing its lease."""
+
+VERSIONS_PER_START = 10_000
+"""How far each start advances the revision of restored data, so that it is above those of the last process."""
 
 RENEW_INTERVAL = 10.0
 """Seconds between two renewals of a node's Lease, as by the kubelet."""
@@ -60,6 +63,9 @@ class Store:
         self._state = _parse(self._read())
         self._parsed: str | None = None  # the text of a shared file, while the state is known to equal it
         self._leases = read_leases(path) if self._has_real_format and path.exists() else {}
+        restored = read_revision(path) if self._has_real_format and path.exists() else 0
+        self.revision = restored + VERSIONS_PER_START if restored else 0
+        """Where the versions of lists begin if the data was ever restored, and otherwise 0."""
         self._opened = clock()
         self._run = time.time_ns()  # a restart counts the writes from zero
         self._address = ""
@@ -363,7 +369,9 @@ class Store:
         if self._has_real_format:
             namespace = self._state["records"].get("namespaces//kube-system", {}).get("object") or {}
             uid = namespace.get("metadata", {}).get("uid", "")
-            write_database(self._path, uid, json.dumps(self._state), leases=self.leases(), etcd=etcd_of(self.version))
+            text = json.dumps(self._state)
+            etcd = etcd_of(self.version)
+            write_database(self._path, uid, text, leases=self.leases(), etcd=etcd, revision=self.revision)
         else:
             write_private(self._path, json.dumps(self._state))
 

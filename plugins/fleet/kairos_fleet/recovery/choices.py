@@ -57,6 +57,11 @@ class Cluster:
         return [m for m in self.masters if m.alive and m.progress.is_ready and m.progress.generation == self.generation]
 
     @property
+    def masters_with_wrong_data(self) -> list[Machine]:
+        """The masters whose API server lacks the data that was restored or converted for this generation."""
+        return [m for m in self.masters if m.progress.mismatch and m.progress.generation == self.generation]
+
+    @property
     def survivors(self) -> list[Machine]:
         """The online masters that still have the cluster's data. Empty if a restore should use a backup instead.
 

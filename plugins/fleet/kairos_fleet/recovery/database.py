@@ -34,7 +34,12 @@ def require_support(session: Session, target: Machine) -> None:
 
 
 def require_objects(session: Session, snapshot: Snapshot) -> None:
-    """Raise ControlError unless the restored master serves the backup's cluster. An empty database starts a new one."""
+    """Raise ControlError unless the restored master serves the backup's cluster. An empty database starts a new one.
+
+    Masters after 0.8.0 check this themselves, before they are ready.
+    """
+    if all(each.progress.checks_data for each in session.cluster.masters):
+        return
     progress = Progress(UID_WAIT)
     while True:
         definition = RolloutClient(session.client).definition

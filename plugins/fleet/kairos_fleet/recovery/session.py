@@ -25,6 +25,7 @@ from kairos_fleet.restore_requests import NO_RELEASE, PREFIX, WORK, Operation, P
 from kairos_fleet.restore_requests import Progress as NodeProgress
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.engine.start_progress import start_step
+from kairos_sdk.text import clean
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 
 POLL = 0.25
@@ -232,7 +233,7 @@ class Session:
         self._send(self._request(Task.PREPARE_GROWTH, master), f"{master.name} cannot accept more masters")
 
     def wait_for_masters(self, timeout: float = START) -> None:
-        """Wait until all masters are ready, and report their progress."""
+        """Wait until all masters are ready, and report their progress. One with the wrong data is an error."""
         said: set[str] = set()
         began = time.monotonic()
         longest = timeout + time_for_starts()
@@ -245,6 +246,8 @@ class Session:
 
         with self.waiting(describe):
             for _ in self._polls(longest, failure.format(longest)):
+                for master in self.cluster.masters_with_wrong_data:
+                    raise ControlError(clean(f"the master {master.name} runs, but {master.progress.mismatch}", 1200))
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
                     return
@@ -361,4 +364,6 @@ def _engine_news(master: Machine) -> str:
 def _why_unready(master: Machine) -> str:
     if not master.alive:
         return "offline"
+    if master.engine == "ready" and master.progress.checks_data:
+        return "checking its data"
     return older_agents.without_restore_advice(master.message) or master.engine or "waiting"

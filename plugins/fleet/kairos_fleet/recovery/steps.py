@@ -81,6 +81,8 @@ def finish(session: Session, result: str, timeout: float) -> None:
     """Wait for the masters, and print the result. Raises KairosError."""
     session.wait_for_masters(timeout)
     names = ", ".join(each.name for each in session.cluster.masters)
+    if session.staged_id and not all(each.progress.checks_data for each in session.cluster.masters):
+        say(f"The Kairos on {clean(names, 500)} is too old to check that the API server has the backup's data.")
     click.echo(f"{result} on {clean(names, 500)}.")
 
 

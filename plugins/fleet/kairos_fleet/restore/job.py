@@ -6,9 +6,11 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from functools import partial
 
 from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
 from kairos_core.interfaces.job import Activity
+from kairos_fleet.restore.data_check import DataCheck
 from kairos_fleet.restore_requests import (
     MAX_MESSAGE,
     NO_RELEASE,
@@ -49,6 +51,7 @@ class RestoreJob(Job):
             cleaning: asyncio.Task[None] | None = None
             rejoining: asyncio.Task[None] | None = None
             origin: str | None = None
+            check = DataCheck(host, tasks, partial(self._publish_result, host))
             async for _ in host.changes():
                 if (cluster := host.cluster) is None:
                     continue
@@ -63,19 +66,31 @@ class RestoreJob(Job):
                         work.cancel()  # other tasks change the datastore, and must run to their end
                     self._request = request
                     work = tasks.create_task(self._answer(host, staging, request, work))
-                is_ready = cluster.has_data and host.engine_state is EngineState.READY and not cluster.is_paused
-                generation = cluster.generation if cluster.has_data else 0
-                is_new = self._progress.is_starting or (generation != self._progress.generation and not has_expired)
-                is_starting = cluster.has_data and is_new and not is_ready
-                self._publish(
-                    host, generation=generation, has_data=cluster.has_data, is_ready=is_ready, is_starting=is_starting
-                )
+                needs_check = cluster.origin in staging.staged or _has_grown(host, cluster)
+                check.follow(cluster.generation if _serves(host, cluster) else None, is_needed=needs_check)
+                self._publish_state(host, cluster, check, has_expired=has_expired)
                 if (staged := staging.staged.get(cluster.origin)) and not cluster.has_data:
                     host.offer_snapshot(cluster.origin, *staged)
-                if staged and is_ready and (cleaning is None or cleaning.done()):
+                if staged and check.has_passed and (cleaning is None or cleaning.done()):
                     cleaning = tasks.create_task(_clean_up(host, staging, cluster.origin))
                 needed = cluster.origin if host.me.peer in cluster.masters else ""
                 await staging.keep_only({needed, request.id if request else ""})
+
+    def _publish_state(self, host: JobHost, cluster: ClusterInfo, check: DataCheck, *, has_expired: bool) -> None:
+        generation = cluster.generation if cluster.has_data else 0
+        is_new = self._progress.is_starting or (generation != self._progress.generation and not has_expired)
+        self._publish(
+            host,
+            generation=generation,
+            has_data=cluster.has_data,
+            is_ready=check.has_passed,
+            is_starting=cluster.has_data and is_new and not (check.has_passed or check.mismatch),
+            checks_data=cluster.has_data,
+            mismatch=check.mismatch,
+        )
+
+    def _publish_result(self, host: JobHost, check: DataCheck) -> None:
+        self._publish(host, is_ready=check.has_passed, is_starting=False, mismatch=check.mismatch)
 
     def activities(self) -> Sequence[Activity]:
         if (host := self.host) is None or (cluster := host.cluster) is None:
@@ -152,6 +167,18 @@ _TITLES = {
 def _latest_request(host: JobHost, cluster: ClusterInfo) -> Request | None:
     values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
     return Request.from_json(values.get(cluster.id))
+
+
+def _serves(host: JobHost, cluster: ClusterInfo) -> bool:
+    return cluster.has_data and host.engine_state is EngineState.READY and not cluster.is_paused
+
+
+def _has_grown(host: JobHost, cluster: ClusterInfo) -> bool:
+    """Return True if this node has prepared its datastore for the masters of this generation."""
+    request = _latest_request(host, cluster)
+    if request is None or request.task is not Task.PREPARE_GROWTH:
+        return False
+    return request.node == str(host.me.peer) and request.generation + 1 == cluster.generation
 
 
 def _request_for(host: JobHost, cluster: ClusterInfo, current: Request | None) -> Request | None:
