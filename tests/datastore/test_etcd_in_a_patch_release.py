@@ -28,7 +28,7 @@ class Cluster:
         self.node = await lab.add("node")
         self.laptop = await lab.add("laptop")
         network = Network.new(1, operator=True)
-        config = network.cloud_config(sections={"k3s": {"args": ["--cluster-init"] if has_etcd else []}})
+        config = self.config = network.cloud_config(sections={"k3s": {"args": ["--cluster-init"] if has_etcd else []}})
         await self.engine.install(self.node, version)
         self.agent = Agent(self.node)
         self.agent.configure(config)
@@ -110,3 +110,24 @@ async def upgrade_and_undo_with_sqlite(lab, is_reported):
 @pytest.mark.parametrize("is_reported", [True, False])
 def test_a_master_with_sqlite_needs_neither_the_step_nor_a_restore(is_reported):
     assert run(upgrade_and_undo_with_sqlite, is_reported, seed=1).result == ETCD_3_5_21
+
+
+async def join_with_another_etcd(lab, of_cluster, of_machine):
+    cluster = await Cluster().form(lab, of_cluster, has_etcd=True)
+    agents = [Agent(await lab.add(name)) for name in ("second", "third")]
+    for agent in agents:
+        await cluster.engine.install(agent.machine, of_machine)
+        agent.configure(cluster.config)
+        await agent.start()
+    await until(agents, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), 300, "two workers")
+    await cluster.laptop.run("kairos", "cluster", "grow", "--masters=3", "--yes", env=KEY, timeout=3600, check=False)
+    messages = [(await agent.status())["me"]["message"] for agent in agents]
+    return await cluster.ready_version(), any(f"the cluster runs {of_cluster}" in each for each in messages)
+
+
+@pytest.mark.parametrize(
+    ("of_cluster", "of_machine", "is_refused"),
+    [(ETCD_3_5_21, ETCD_3_6, True), (ETCD_3_6, ETCD_3_5_26, True), (ETCD_3_5_21, ETCD_3_5_26, False)],
+)
+def test_a_master_joins_only_with_an_etcd_that_fits(of_cluster, of_machine, is_refused):
+    assert run(join_with_another_etcd, of_cluster, of_machine, seed=1).result == (of_cluster, is_refused)
