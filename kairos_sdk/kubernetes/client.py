@@ -143,8 +143,8 @@ class KubernetesClient(ClusterObjects):
 
     async def evict(self, namespace: str, name: str, uid: str) -> None:
         """Delete a pod if its disruption budget allows that. It is an error if the pod is gone, or was replaced."""
-        # Without an apiVersion, the server assumes its own. Before Kubernetes 1.22, that is not policy/v1.
         eviction = {
+            "apiVersion": "policy/v1",
             "kind": "Eviction",
             "metadata": {"namespace": namespace, "name": name},
             "deleteOptions": {"preconditions": {"uid": uid}},

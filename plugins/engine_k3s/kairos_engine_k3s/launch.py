@@ -19,8 +19,7 @@ Design decisions:
 - Workers join with an agent token (the servers' `K3S_AGENT_TOKEN`), which cannot join a server. Every k3s with etcd
   supports it, and it is known before the first start; bootstrap tokens came in February 2023 and need a running API
   server. All servers must have the same agent token. They read it at startup, and a change does not restart them.
-- Servers with an external datastore get neither `--cluster-init` nor `--server`, and only the token's password. Up to
-  v1.21.2, a server with another form of the token does not find the cluster's CA there, and creates its own.
+- Servers with an external datastore get neither `--cluster-init` nor `--server`, and only the token's password.
 - A joining node gets the full token, with K10 and the hash of the cluster's certificate authority (CA), so k3s never
   sends it to another cluster. The hash does not depend on an address, so it also works through the VPN and an elastic
   IP. The first master gets only the password: there is no CA at its first start, and later the CA is on its disk.
