@@ -87,9 +87,11 @@ class Supervisor(ABC):
         return Exits()
 
 
-async def run_program(*argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0) -> tuple[int, str]:
-    """Run a command to completion; return its exit code and output. Raises EngineError."""
-    return await Command(argv, accept, timeout).run()
+async def run_program(
+    *argv: str, accept: tuple[int, ...] = (0,), timeout: float = 60.0, variables: Mapping[str, str] | None = None
+) -> tuple[int, str]:
+    """Run a command to completion, with further `variables`; return its exit code and output. Raises EngineError."""
+    return await Command(argv, accept, timeout, variables=variables or {}).run()
 
 
 async def complete_program(

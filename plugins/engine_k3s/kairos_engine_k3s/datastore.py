@@ -23,7 +23,7 @@ from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
-from kairos_engine_k3s.launch import AGENT_TOKEN, ARGUMENTS, HOME, ISOLATED_LOG, MEMORY, Launch, launch_on
+from kairos_engine_k3s.launch import ARGUMENTS, HOME, ISOLATED_LOG, MEMORY, Launch, launch_on
 from kairos_engine_k3s.node_password import delete_lost_password
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory, recover
 from kairos_engine_k3s.settings import ServerSettings
@@ -37,7 +37,8 @@ from kairos_engine_k3s.snapshots import (
     reset_etcd,
     save_etcd,
 )
-from kairos_engine_k3s.tokens import TokenState, password, shared_token
+from kairos_engine_k3s.token_store import TokenStore, given_agent_token
+from kairos_engine_k3s.tokens import password, shared_token
 from kairos_sdk.datastore.compatibility import check_datastore, check_restorable, version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
@@ -162,8 +163,7 @@ class K3sDatastore(Datastore):
         launch, _server = await asyncio.to_thread(self._installed_server)
         if not launch.has_external_database:
             return ""
-        found = await asyncio.to_thread(self._disk.read, f"{launch.data_directory}/server/token") or ""
-        token = await asyncio.to_thread(self._current_token, found)
+        token = await asyncio.to_thread(self._current_token, launch)
         return hashlib.sha256(password(token).encode()).hexdigest()
 
     async def check_growth(self) -> None:
@@ -249,10 +249,9 @@ class K3sDatastore(Datastore):
 
     async def _finish(self, files: SnapshotFiles, launch: Launch, server: ServerDirectory) -> Snapshot:
         files.add_keys(server.path, REQUIRED, OPTIONAL)
-        token = self._current_token(files.read("token").decode())
-        files.write("token", f"{token}\n".encode())
+        files.write("token", f"{self._current_token(launch)}\n".encode())
         files.add_keys(self._disk.root, (), [_NODE_PASSWORD])
-        if agents := self._agent_token(launch):
+        if agents := given_agent_token(self._disk, launch):
             files.write(_AGENT_PASSWORD, password(agents).encode())
         return await files.finish("k3s", await program_version(self._program()), _node_name(launch))
 
@@ -262,16 +261,17 @@ class K3sDatastore(Datastore):
             self._disk.path(f"{launch.data_directory}/{name}") for name in ("server", "server/db", "server/db/etcd")
         ]
 
-    def _agent_token(self, launch: Launch) -> str:
-        """Return the workers' token, from the source that k3s prefers. Source: k3s-io/k3s, pkg/cli/server/server.go."""
-        if (file := launch.agent_token_file) and (text := self._disk.read(file)):
-            return text.strip()
-        variable = launch.environment.get(AGENT_TOKEN)
-        return argument_value(launch.configured, "agent-token") or (variable.get_secret_value() if variable else "")
+    def _current_token(self, launch: Launch) -> str:
+        """Return the token that opens the cluster's data. Raises EngineError.
 
-    def _current_token(self, found: str) -> str:
-        """Another master may have rotated the token, which this server's file shows only after its next start."""
-        return shared_token(found.strip(), TokenState.decode(self._disk.read(MEMORY)))
+        Another master may have rotated it, which this server's file shows only after its next start.
+        """
+        store = TokenStore(self._disk)
+        memory = store.saved()
+        token = shared_token(store.found(launch, memory), memory) or memory.written
+        if not token:
+            raise EngineError(f"{launch.data_directory}/server/token is damaged. Start k3s, which writes it again.")
+        return token
 
     async def _recover(self) -> None:
         await recover(self._disk, self._parts.supervisor)
@@ -299,6 +299,7 @@ class K3sDatastore(Datastore):
             environment={name: value.get_secret_value() for name, value in launch.environment.items()},
             kubeconfig=self._disk.path(launch.kubeconfig),
             log=self._disk.path(ISOLATED_LOG),
+            data_directory=self._disk.path(launch.data_directory),
             backdated=self._disk.path(launch.passwords),
         )
 

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from kairos_core import EngineError, server_health
 from kairos_core.model import READY_TIMEOUT
+from kairos_engine_k3s.launch import DATA_DIRECTORY
 from kairos_engine_k3s.log_patterns import JOURNAL
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.service.supervisor import read_tail, run_program
@@ -45,6 +46,7 @@ class IsolatedServer:
     kubeconfig: Path
     log: Path
     backdated: Path | None = None
+    data_directory: Path = Path(DATA_DIRECTORY)
 
     async def run_to_end(self, *flags: str, timeout: float) -> str:
         """Run k3s until it exits, and return the end of its log. Raises EngineError, OSError."""
@@ -74,7 +76,8 @@ class IsolatedServer:
         async with self._running(()) as process:
             if not await self._becomes_ready(process, timeout):
                 raise self.failure(f"k3s did not start within {timeout:.0f} s")
-            await run_program(self.program, "kubectl", f"--kubeconfig={self.kubeconfig}", *arguments)
+            kubectl = (self.program, "kubectl", f"--kubeconfig={self.kubeconfig}")
+            await run_program(*kubectl, *arguments, variables={"K3S_DATA_DIR": str(self.data_directory)})
 
     def failure(self, what: str) -> EngineError:
         """Return an EngineError that quotes the last line of the k3s log, with secrets redacted."""

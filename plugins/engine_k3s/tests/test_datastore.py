@@ -289,3 +289,13 @@ async def test_a_restore_deletes_only_the_password_that_a_lost_machine_had_for_t
     await second.apply(await datastore_of(second).restore(tmp_path / "backup", snapshot, new.plan(Role.MASTER)))
     await reached(second, EngineState.READY)
     assert (f"delete secret {name}.node-password.k3s" in calls.read_text()) == is_deleted
+
+
+async def test_a_snapshot_has_the_intact_token_if_the_token_file_is_damaged(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    engine, join = await begun(master, role=Role.MASTER)
+    token = master.root / SERVER / "token"
+    token.write_text(token.read_text()[:-5])
+    await datastore_of(engine).snapshot(tmp_path / "snapshot")
+    [saved] = (tmp_path / "snapshot").rglob("token")
+    assert saved.read_text().strip() == join.token.get_secret_value()
