@@ -28,6 +28,7 @@ class RemovalShape:
     `master_refusals` has the reason, or "", why a master cannot `leave` Kubernetes, become a worker (`demote`), or be
     erased while it is a member of etcd (`erase`). `is_leaving` is true once a role change cannot stop its drain.
     `other_etcd_members` counts the other masters that stay in etcd. It is 0 with an external database.
+    Unless the cluster `has_ready_master`, a refusal may end by itself.
     """
 
     peer: str
@@ -46,6 +47,7 @@ class RemovalShape:
     master_refusals: dict[str, str] = field(default_factory=dict, kw_only=True)
     is_leaving: bool = field(default=False, kw_only=True)
     other_etcd_members: int = field(default=0, kw_only=True)
+    has_ready_master: bool = field(default=True, kw_only=True)
 
 
 @shape(title="Replacement")

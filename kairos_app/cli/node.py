@@ -26,6 +26,9 @@ from kairos_core.errors import ControlError
 from kairos_core.interfaces.loss import Loss, Recovery
 from kairos_core.trust.signed_orders import ROLE
 
+MASTER_TIMEOUT = 120.0
+"""Seconds that a confirmed removal waits for a master. A master is not ready while its API server is slow."""
+
 USUAL_STEP = 45.0
 """Seconds after which a step of the new machine's start is shown with its errors. A normal start has some too."""
 
@@ -157,12 +160,16 @@ def _volumes(client: ApiClient, node_name: str, effect: str, *, is_online: bool)
 
 def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:
     peer = removal["peer"]
+    # The masters may have changed during the confirmation, and a signed order takes effect without a check.
+    progress = Progress(MASTER_TIMEOUT)
+    while (latest := client.get("machines", peer, "removal"))["refusal"]:
+        if latest.get("has_ready_master", True) or progress.is_over:
+            raise ControlError(latest["refusal"])
+        progress.report("Waiting until a master is ready again")
+        progress.pause()
     if signer is None:
         client.post({}, "machines", peer, "leave")
         return
-    # The masters may have changed during the confirmation, and a signed order takes effect without a check.
-    if refusal := client.get("machines", peer, "removal")["refusal"]:
-        raise ControlError(refusal)
     signer.send(signer.sign(ROLE, peer, {**LEAVE_REQUEST, "node": removal["node"]}))
     client.put({"role": LEAVE_REQUEST["role"]}, "roles", peer)  # versions without signed orders read only this
 
