@@ -1,5 +1,6 @@
 """A restore, a move and a growth fail if the master then serves other data, in virtual time."""
 
+import re
 import shutil
 from contextlib import asynccontextmanager
 from unittest.mock import patch
@@ -63,8 +64,9 @@ async def move_to_an_outdated_database(lab):
     outdated = shutil.copytree(first.machine.path("/var/lib/rancher/k3s/server/db"), lab.directory / "outdated")
     await note(first, "latest")
     with hidden_data(outdated):
-        assert WRONG_DATA in await cluster.kairos("cluster", "move-master", "node-2", "--yes", code=1)
-    await cluster.kairos("restore", await cluster.newest(), "--yes")
+        said = await cluster.kairos("cluster", "move-master", "node-2", "--yes", code=1)
+    assert WRONG_DATA in said
+    await cluster.kairos("restore", re.search(r"used the backup (\w+)", said)[1], "--yes")
     assert "latest" in await notes(second)
 
 

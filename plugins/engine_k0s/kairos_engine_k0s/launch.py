@@ -109,7 +109,7 @@ class Launch:
     def needed_directories(self) -> tuple[str, ...]:
         """The directories without whose disks k0s must not start."""
         top = self.data_directory
-        return (top, f"{top}/containerd", f"{top}/etcd", self.kubelet_directory)
+        return (top, f"{top}/containerd", f"{top}/etcd", f"{top}/pki", self.kubelet_directory)
 
     @property
     def node_name(self) -> str | None:

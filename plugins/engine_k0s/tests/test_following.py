@@ -57,5 +57,11 @@ async def test_a_restored_master_does_not_fetch_kubelet_settings_from_the_lost_m
         await files.add_database(tmp_path / "db")
         files.add_keys(tmp_path / "master/var/lib/k0s/pki", ("ca.crt", "ca.key"))
         snapshot = await files.finish("k0s", await engine.installed(), "master")
+    (tmp_path / "disk/member/old").mkdir(parents=True)
+    (worker.root / "var/lib/k0s/etcd").symlink_to(tmp_path / "disk")
     await engine.datastore().restore(tmp_path / "backup", snapshot, worker.plan(Role.MASTER))
+    assert list((tmp_path / "disk/member").iterdir()) == []
+    assert [each.resolve().parents[2].name for each in worker.root.glob("var/lib/k0s/etcd.until-*/member/old")] == [
+        "disk"
+    ]
     assert f"https://{worker.address}:" in (worker.root / "var/lib/k0s/kubelet.conf").read_text()

@@ -11,9 +11,12 @@ from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.control_plane import stop_control_plane
 from kairos_engine_kubeadm.engine import KubeadmEngine
+from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.settings import KubeadmSettings
+from kairos_engine_kubeadm.tokens import JoinSecrets
 
 from kairos_core import EngineError, Role, Snapshot
+from kairos_sdk.host.trees import delete_trees
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
@@ -69,3 +72,24 @@ async def test_removal_deletes_the_keys_and_data_of_earlier_control_planes(tmp_p
         (tmp_path / name / "secret").touch()
     await Bootstrap(Disk(paths.HOME, tmp_path), KubeadmSettings()).erase()
     assert [path.parent.name for path in tmp_path.rglob("secret")] == ["saved-by-hand"]
+
+
+async def test_a_former_master_keeps_the_keys_and_data_of_linked_directories_from_the_reset(tmp_path, monkeypatch):
+    async def reset(disk):
+        delete_trees(disk.path(paths.PKI).iterdir())
+
+    monkeypatch.setattr("kairos_engine_kubeadm.bootstrap.reset_node", reset)
+    links = [tmp_path / "etc/kubernetes/pki", tmp_path / "var/lib/etcd/member"]
+    for link in links:
+        link.parent.mkdir(parents=True)
+        (tmp_path / link.name).mkdir()
+        link.symlink_to(tmp_path / link.name)
+        (link / "secret").touch()
+    bootstrap = Bootstrap(Disk(paths.HOME, tmp_path), KubeadmSettings())
+    bootstrap.save(
+        Membership(is_master=True, address="10.1.0.7", ca_hash="", secret="", revocations=0, is_complete=True)
+    )
+    await bootstrap.prepare(plan_of(Role.WORKER, NETWORKS["vpn"]), JoinSecrets.of_master("a" * 64, "0" * 64))
+    for link in links:
+        assert list(link.resolve(strict=True).iterdir()) == []
+        assert len(list(link.parent.glob(f"{link.name}.until-*/secret"))) == 1

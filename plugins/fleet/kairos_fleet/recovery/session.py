@@ -93,6 +93,7 @@ class Session:
         self._generation = self.cluster.generation  # that this command has seen at its start, or has begun
         self.staged_id = ""
         self.staged_version = ""
+        self._staged_backup = ""
         self._has_staged = False  # a node has a decrypted backup for this generation
 
     @property
@@ -195,6 +196,7 @@ class Session:
         request = replace(self._stage_request(target, source), release=release)
         self.staged_version = self._send(request, f"{target.name} cannot restore this backup")
         self.staged_id = request.id
+        self._staged_backup = source.blob.digest[:8]
         self._has_staged = True
         return request.id
 
@@ -247,7 +249,10 @@ class Session:
         with self.waiting(describe):
             for _ in self._polls(longest, failure.format(longest)):
                 for master in self.cluster.masters_with_wrong_data:
-                    raise ControlError(clean(f"the master {master.name} runs, but {master.progress.mismatch}", 1200))
+                    used = f"\nThis command has used the backup {self._staged_backup}." if self._staged_backup else ""
+                    raise ControlError(
+                        f"the master {master.name} runs, but {clean(master.progress.mismatch, 1000)}{used}"
+                    )
                 waiting = [each for each in self.cluster.masters if each not in self.cluster.ready_masters]
                 if self.cluster.masters and not waiting:
                     return
