@@ -22,6 +22,7 @@ PASSWORD = 'pull: "#1"'
 HTPASSWD = "ann:$2b$04$9hrwwAklXkrS4xiUlEj/OO7Gb7ADII4bLYnlhnNyx5C3xA0SZJgJy\n"
 PRIVATE = "registry.corp.test:5000"
 PUBLIC = "public.test:5001"
+DOCKER_HUB = "registry-1.docker.io:443"
 OWN_FILE = "/etc/rancher/k3s/registries.yaml"
 OWN_TEXT = f"# mine\nmirrors:\n  own.test:\n    endpoint: [https://{PUBLIC}]\n"
 TINYPROXY = 'Port 3128\nBasicAuth joe top.secret\nLogFile "/run/proxy.log"\nLogLevel Connect\n'
@@ -101,7 +102,8 @@ async def test_a_later_machine_pulls_through_a_proxy_with_a_password_from_a_priv
 
         assert late.machine.path(OWN_FILE).read_text() == OWN_TEXT
         requests = [line for line in gateway.path("/run/proxy.log").read_text().splitlines() if " HTTP/1." in line]
-        assert {line.split()[-2] for line in requests} == {PRIVATE, PUBLIC}  # and none for the cluster itself
+        # A node asks Docker Hub for the add-ons' images while it still imports them. No request is for the cluster.
+        assert {line.split()[-2] for line in requests} - {DOCKER_HUB} == {PRIVATE, PUBLIC}
 
 
 async def test_the_settings_reach_a_later_machine_stay_secret_and_can_be_removed(lab):
