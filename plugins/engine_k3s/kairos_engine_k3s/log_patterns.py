@@ -66,6 +66,10 @@ JOURNAL = LogParser(
                 "comes from a running master, or by K3S_TOKEN in k3s.env"
             ),
             "not a member of the etcd cluster": "etcd knows this master by another address",
+            "duplicate node name found": (
+                "etcd still has a member with this master's name. If this master has lost its data, delete its node "
+                "through another master: kubectl delete node NAME. Otherwise rename this machine"
+            ),
             "etcd disabled": "the first master was not started with --cluster-init, so no second one can join it",
             "critical configuration value mismatch": (
                 "a setting that must be the same on all masters differs from the running masters: compare k3s.args"

@@ -229,12 +229,7 @@ async def test_a_node_runs_only_one_k3s_service_after_a_role_change(machine: Mak
 async def test_a_former_k3s_server_can_rejoin_as_a_server(machine: Make) -> None:
     machines, engines, join = await formed(machine)
     changing, engine = machines[1], engines[1]
-    program = changing.root / "usr/local/bin/k3s"
-    usual = program.read_text()
-    program.write_text("#!/bin/sh\nexit 1\n")  # its supervisor restarts it, and k3s would rejoin
     await engines[0].expel("second")
-    await (await engine.service()).stop()
-    program.write_text(usual)
     await engine.apply(changing.plan(Role.WORKER, join))
     await reached(engine, EngineState.READY)
     [kept] = (changing.root / "var/lib/rancher/k3s").glob("server.until-*")

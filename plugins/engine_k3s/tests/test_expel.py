@@ -173,13 +173,30 @@ async def _pair(first: Any, second: Any) -> tuple[Engine, Engine]:
 async def test_a_removed_server_leaves_etcd_and_its_data_is_deleted(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
-    # Its supervisor restarts it, and k3s would rejoin at an unpredictable time.
-    (second.root / "usr/local/bin/k3s").write_text("#!/bin/sh\nexit 1\n")
     await engine.expel("second")
     assert await _members(first) == ["first"]
     await joining.remove()
     assert (await reached(engine, EngineState.READY)).nodes == ("first",)
     assert not (second.root / "var/lib/rancher/k3s").exists()
+
+
+async def _says(engine: Engine, words: str) -> None:
+    """Wait until an engine has failed with these words in its message."""
+
+    async def attempt() -> None:
+        status = await engine.status()
+        if status.state is not EngineState.FAILED or words not in status.message:
+            raise LabError(f"{status.state}: {status.message}")
+
+    await eventually(attempt, 60)
+
+
+async def _restart_removed(engine: Engine) -> None:
+    """Wait until a master reports that it was removed, and follow its advice."""
+    await _says(engine, "this master was removed from etcd. To let it join again: kairos engine restart")
+    service = await engine.service()
+    await service.stop()
+    await service.start()
 
 
 def _begun(machine: Any) -> int:
@@ -188,7 +205,7 @@ def _begun(machine: Any) -> int:
 
 
 @pytest.mark.system
-async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machine: Make) -> None:
+async def test_a_first_master_whose_node_was_deleted_says_so_and_rejoins_at_its_restart(machine: Make) -> None:
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
     pid = first.pid()
@@ -196,7 +213,8 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machi
     await engine.apply(safe)
     assert first.pid() == pid, "k3s is not restarted"
     await joining.expel("first")
-    await knows(joining, "first", "second")  # restarted by its supervisor, without a new plan
+    await _restart_removed(engine)  # without a new plan
+    await knows(joining, "first", "second")
     assert _begun(first) == 1
     assert await _members(second) == ["first", "second"]
     assert (await reached(engine, EngineState.READY)).nodes == ("first", "second"), "it is the same cluster"
@@ -208,6 +226,7 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_automatically(machi
     await first.engine().apply(first.plan(Role.CLUSTER_INIT))  # a restarted agent that sees no peers yet
     assert first.pid() == pid
     await joining.expel("first")
+    await _restart_removed(engine)
     await knows(joining, "first", "second")
     assert _begun(first) == 2
     assert await _members(second) == ["first", "second"], "still no second cluster"
@@ -219,12 +238,8 @@ async def test_a_deleted_first_master_waits_until_it_knows_another_master(machin
     first, second = machine("first"), machine("second")
     engine, joining = await _pair(first, second)
     await joining.expel("first")
-
-    async def refuses() -> None:
-        if "tombstone file has been detected" not in (message := (await engine.status()).message):
-            raise LabError(message)
-
-    await eventually(refuses, 60)
+    await _restart_removed(engine)
+    await _says(engine, "tombstone file has been detected")
     assert await _members(second) == ["second"]
     await (await engine.service()).stop()
     shutil.rmtree(first.root / "var/lib/rancher/k3s/server/db")
@@ -232,6 +247,18 @@ async def test_a_deleted_first_master_waits_until_it_knows_another_master(machin
         await engine.apply(first.plan(Role.CLUSTER_INIT))
     await engine.apply(replace(first.plan(Role.CLUSTER_INIT), rejoin=f"https://127.0.0.1:{second.port}"))
     await knows(joining, "first", "second")
+
+
+@pytest.mark.system
+async def test_a_master_that_has_lost_its_data_says_that_its_old_member_must_go(machine: Make) -> None:
+    first, second = machine("first"), machine("second")
+    _, joining = await _pair(first, second)
+    service = await joining.service()
+    await service.stop()
+    shutil.rmtree(second.root / "var/lib/rancher/k3s/server/db")
+    (second.root / "var/lib/rancher/k3s/server/db").mkdir()
+    await service.start()
+    await _says(joining, "kubectl delete node NAME")
 
 
 @pytest.mark.system

@@ -55,8 +55,6 @@ NEWS_PAUSE = 0.3
 JOINED_AGAIN = 0.3
 """Seconds until a server that etcd did not add tries again."""
 
-_REMOVED = "this node has been removed from the cluster, please restart k3s to rejoin the cluster"
-
 
 class Server:
     """One fake k3s server process."""
@@ -102,7 +100,9 @@ class Server:
         if self._options.is_set("cluster-reset"):
             self._reset()
             return
-        (self._directory / RESET_FLAG).unlink(missing_ok=True)
+        if self._is_removed():
+            self._close_etcd(stop)
+            return
         self._password = self._enter_cluster()
         self._issue_certificates()
         passwords = self._password, agent_password(self._options) or self._password
@@ -135,7 +135,6 @@ class Server:
         """Create a cluster, resume the one saved on disk, or join one. Return the server password."""
         if self._store.kind == "sqlite" and self._kind == "etcd":  # a conversion starts a new etcd, on any machine
             self._store.reset_members(self._me.name, self._url)
-        self._end_if_removed()
         token = join_token(self._options) or _saved_token(self._directory)
         if self._store.is_new and self._options.value("server") and self._kind == "etcd":
             self._fetch_state(join_token(self._options))
@@ -328,12 +327,20 @@ class Server:
             reason = "Internal error occurred: token error ID 1"
             raise ErrorAnswer.with_status(HTTPStatus.INTERNAL_SERVER_ERROR, reason) from None
 
-    def _end_if_removed(self) -> None:
-        """If this server was removed from etcd, leave a tombstone file and shut down. Raises Fatal."""
-        if self._kind == "etcd" and self._store.was_removed(self._me.name):
-            if self.MEMBERS_ARE_NODES:
-                write_private(self._directory / TOMBSTONE, "")
-            raise Shutdown(_REMOVED)
+    def _is_removed(self) -> bool:
+        is_converting = self._store.kind == "sqlite"
+        return self._kind == "etcd" and not is_converting and self._store.was_removed(self._me.name)
+
+    def _close_etcd(self, stop: threading.Event) -> None:
+        """Leave a tombstone file, and go on without etcd until `stop` is set. k0s exits instead. Raises Fatal.
+
+        k3s exits only if it loses the lease of a controller that it leads. No server of the fake leads one.
+        """
+        if not self.MEMBERS_ARE_NODES:
+            raise Shutdown("this member has been removed from etcd")
+        write_private(self._directory / TOMBSTONE, "")
+        log("info", "This node has been removed from the cluster - please restart k3s to rejoin the cluster")
+        stop.wait()
 
     def _authorities(self) -> dict[str, str]:
         """Return the CAs for a new cluster. Reuse any CAs on disk (they outlive the datastore), or create new ones."""
@@ -401,6 +408,7 @@ class Server:
         flannel = self._flannel
         if is_node:
             self._beat(is_first=True)
+            (self._directory / RESET_FLAG).unlink(missing_ok=True)
             write_flannel_settings(self._options, self._places.data)
             authority = (self._tls / "server-ca.crt").read_text()
             client = issue_identity(self._store.client_authority(), self._me.name)
@@ -413,7 +421,10 @@ class Server:
         log("info", "k3s is up and running")
         notify_systemd()
         while not stop.wait(BEAT):
-            self._end_if_removed()
+            if self._is_removed():
+                api.is_member = False
+                self._close_etcd(stop)
+                return
             if is_node:
                 self._beat()
             if is_node and flannel is not None:

@@ -143,12 +143,9 @@ async def test_a_first_master_whose_node_was_deleted_rejoins_the_existing_cluste
     first, other = by_role["master/clusterinit"], by_role["master/ha"]
     await until_listed(other, agents)
     assert "--cluster-init" in await k3s_arguments(first), "what runs was not started afresh"
-    pid = await k3s_pid(first)
     await other.machine.run("k3s", "kubectl", "delete", "node", first.name)
-    deadline = asyncio.get_running_loop().time() + FORMED
-    while await k3s_pid(first) in (pid, ""):  # its supervisor starts it again
-        assert asyncio.get_running_loop().time() < deadline, "k3s went on without its node"
-        await asyncio.sleep(0.2)
+    await until([first], lambda seen: "kairos engine restart" in seen[0]["me"]["message"], FORMED, "it gives advice")
+    await first.machine.run("kairos", "engine", "restart")
     await until(agents, all_ready, FORMED, "it is back")
     assert "--server=" in await k3s_arguments(first)
     for master in agents:

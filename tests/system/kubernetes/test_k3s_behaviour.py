@@ -189,7 +189,7 @@ async def test_k3s_saves_and_restores_a_snapshot_while_it_logs_to_a_file(pair):
         k3s.machine.path(file).unlink()
     await k3s.serve(*flags)
     assert (k3s.read(f"{SERVER}/token"), k3s.read(KEY_FILE)) == (token, key)
-    assert "reset-flag" not in k3s.names(f"{SERVER}/db")
+    assert "reset-flag" in k3s.names(f"{SERVER}/db"), "only a server with a node deletes it"
     await k3s.get("namespace", "earlier")
     await k3s.fails("not found", "kubectl", "get", "namespace", "later")
     await k3s.stop()
@@ -251,7 +251,7 @@ async def test_a_worker_takes_the_network_from_the_server_and_sets_its_labels_at
     assert {taint["key"] for taint in node["spec"]["taints"]} & {"first", "second"} == {"first"}
 
 
-async def test_a_server_joins_under_a_new_name_only_and_ends_when_its_node_is_deleted(pair):
+async def test_a_server_joins_under_a_new_name_only_and_runs_without_etcd_once_its_node_is_deleted(pair):
     first, second = pair
     await first.serve("--cluster-init", "--secrets-encryption", "--token=first", *NODE)
     own = ("--secrets-encryption", "--token=first", *NODE)
@@ -267,6 +267,10 @@ async def test_a_server_joins_under_a_new_name_only_and_ends_when_its_node_is_de
     assert "node-role.kubernetes.io/master" not in node["metadata"]["labels"]
 
     await eventually(lambda: first.kubectl("delete", "node", second.machine.name, "--wait=false"), PATIENCE)
-    await second.process.wait(PATIENCE)
+    # It exits only if it leads a controller, and the first server leads all.
+    await second.until(lambda: "This node has been removed from the cluster" in second.process.log.read_text())
     assert "tombstone" in second.names(f"{SERVER}/db/etcd")
+    assert (await second.run("kubectl", "get", "--raw=/readyz", "--request-timeout=5s"))[0] == 1
+    assert second.process.is_running
+    await second.process.kill()
     await second.fails("tombstone file has been detected but --server is empty", "server", *own)

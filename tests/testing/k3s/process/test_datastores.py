@@ -143,22 +143,14 @@ def test_an_etcd_member_with_a_new_address_can_rejoin_after_its_node_is_deleted(
 
 def test_a_deleted_server_rejoins_only_with_the_server_flag(server: Node, second: Node) -> None:
     second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
-    assert server.process
-    server.process.wait(15)
+    server.wait("This node has been removed from the cluster")
+    assert server.nodes() == {}
+    server.kill()
     second.until(lambda: second.nodes() == {"second": True})
     refused = server.run("server", "--cluster-init", K3S_TOKEN=server.token)
     assert (refused.returncode, "tombstone file has been detected but --server is empty" in refused.stderr) == (1, True)
     server.start("server", f"--server={second.url}", K3S_TOKEN=server.token)
     server.until(lambda: server.nodes() == {"first": True, "second": True})
-
-
-def test_a_removed_server_shuts_down_without_a_fatal_log_line(server: Node, second: Node) -> None:
-    second.until(lambda: second.run("kubectl", "delete", "node", "first").returncode == 0, "it has a leader")
-    assert server.process
-    assert server.process.wait(15) == 0
-    log = (server.root / "log").read_text()
-    assert 'level=error msg="Shutdown request received: \\"this node has been removed from the cluster' in log
-    assert "level=fatal" not in log
 
 
 def test_a_server_without_etcd_rejects_a_second_server(make: Callable[[str], Node]) -> None:
