@@ -47,6 +47,10 @@ async def release_with_disk(point):
     return with_disk(release, point)
 
 
+def are_ready_workers(seen):
+    return are_ready(seen) and all(status["me"]["role"] == "worker" for status in seen)
+
+
 async def take_back_a_change(cluster, kept, database):
     """Restore a backup with the namespace `kept` on the first master. `database` is its file on the disk."""
     master = cluster.masters[0]
@@ -82,6 +86,7 @@ async def test_restores_and_a_growth_keep_the_database_on_its_disk(forks):
         await take_back_a_change(cluster, "with-etcd", "etcd/member/snap/db")
         assert machine.path(CHART).read_text() == "a chart"
         assert machine.path("/var/log/my-k3s.log").stat().st_size
+        await until(cluster.workers, are_ready_workers, TIMEOUT, "the other masters are workers again")
         for former in cluster.workers:
             assert not former.machine.path(f"{DISK}/etcd").exists()
             assert list(former.machine.path(DISK).glob("kairos.until-*"))
