@@ -24,7 +24,7 @@ pytestmark = [
     pytest.mark.timeout(1800),
 ]
 
-DATA = "/var/lib/ssd"
+DATA = "/var/lib/rancher/ssd"  # the rest of a lab machine's /var/lib is an overlay, which containerd cannot use
 LOG = "/var/log/own.log"
 RANGES = ["--cluster-cidr=fd42::/56,10.42.0.0/16", "--service-cidr=fd43::/112,10.43.0.0/16"]
 WAITS_FOR_MASTER = re.compile(r"k3s says: .*(/cacerts|/v1-k3s/)")
