@@ -14,7 +14,7 @@ from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors
 from kairos_sdk.host.blocking import finish_in_thread
-from kairos_sdk.service.definition import File, Service
+from kairos_sdk.service.definition import Service
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor, run_program
 
@@ -73,16 +73,16 @@ class Rke2Datastore(Datastore):
 
     async def _reset_cluster(self, files: SnapshotFiles, plan: NodePlan, token: SecretStr) -> None:
         data = f"{HOME.state}/restore.db"
-        token_file = f"{HOME.state}/restore.token"
-        flags = ("--cluster-reset", f"--cluster-reset-restore-path={data}", f"--token-file={token_file}")
+        flags = ("--cluster-reset", f"--cluster-reset-restore-path={data}")
+        variables = {"RKE2_TOKEN": token.get_secret_value()}  # a restore does not accept --token-file
         self._disk.remove(data)  # of a restore that a power cut has interrupted
         try:
-            await finish_in_thread(self._disk.write, File(token_file, token.get_secret_value(), mode=0o600))
             await files.export_data(Path(data))
-            await run_program(PROGRAM, *self._service(plan).arguments, *flags, timeout=ETCD_TIMEOUT)
+            await run_program(
+                PROGRAM, *self._service(plan).arguments, *flags, timeout=ETCD_TIMEOUT, variables=variables
+            )
         finally:
             self._disk.remove(data)
-            self._disk.remove(token_file)
 
     async def check_growth(self) -> None:
         """Accept more masters at any time."""
