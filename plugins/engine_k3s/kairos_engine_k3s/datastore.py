@@ -94,9 +94,7 @@ class K3sDatastore(Datastore):
             elif files.kind == "sqlite":
                 await files.add_database(server.path / SQLITE)
             else:
-                given = argument_value(launch.effective, "etcd-snapshot-dir")
-                own = self._disk.path(given) if given else None
-                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch", own=own)
+                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch")
             return await self._finish(files, launch, server)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import shutil
 import sqlite3
 import time
 import zipfile
@@ -57,12 +56,9 @@ _ETCD_DIRECTORY = "db/etcd"
 _RESET_DONE = "restart without --cluster-reset"
 
 
-async def save_etcd(  # noqa: PLR0913 - a released signature
-    files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path, *, own: Path | None = None
-) -> None:
+async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path) -> None:
     """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError.
 
-    With `--etcd-snapshot-restrictions`, k3s saves into its default directory instead, or into the user's (`own`).
     etcd is asked directly if k3s gives up on a large snapshot, or refuses because the token was rotated.
     """
     name = f"kairos-{token_hex(4)}"
@@ -75,10 +71,9 @@ async def save_etcd(  # noqa: PLR0913 - a released signature
     )
     # With a `log` in that file, it would print no error.
     flags += (f"--etcd-server=https://127.0.0.1:{port}", "--alsologtostderr")
-    places = (scratch, own or server / "db/snapshots")
 
     def find() -> list[Path]:
-        return [path for place in places for path in place.glob(f"{name}-*")]
+        return list(scratch.glob(f"{name}-*"))
 
     await finish_in_thread(scratch.mkdir, mode=0o700)
     try:
@@ -185,7 +180,6 @@ def _collect(files: SnapshotFiles, scratch: Path, found: Iterable[Path]) -> None
     saved = next(iter(found), None)
     if saved is None:
         raise EngineError("k3s reported success, but saved no etcd snapshot. See: kairos engine logs")
-    saved = Path(shutil.move(saved, scratch / saved.name))  # noqa: TID251 - one file
     if saved.suffix == ".zip":  # with etcd-snapshot-compress
         try:
             with zipfile.ZipFile(saved) as archive:

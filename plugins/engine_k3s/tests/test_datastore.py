@@ -50,14 +50,9 @@ async def test_the_k3s_datastore_passes_the_datastore_contract_tests(machine: Ma
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize(
-    "settings",
-    ["etcd-s3: true\netcd-snapshot-dir: /nowhere\n", "etcd-snapshot-restrictions: all\netcd-snapshot-dir: /etc\n"],
-    ids=["s3", "restrictions"],
-)
-async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path, settings: str) -> None:
+async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
-    master.write({"etc/rancher/k3s/config.yaml": settings})
+    master.write({"etc/rancher/k3s/config.yaml": "etcd-s3: true\netcd-snapshot-dir: /nowhere\n"})
     engine, _ = await begun(master, role=Role.CLUSTER_INIT)
     await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
 
