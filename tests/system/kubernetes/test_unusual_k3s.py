@@ -101,5 +101,6 @@ async def test_k3s_works_and_is_purged_with_ipv6_first_its_own_data_directory_an
             await agent.stop()
             await kairos(machine, "uninstall", "--purge", "--yes", "--force")
             assert await traces_of_kubernetes(machine) == []
-            for directory in (f"{DATA}/data", f"{DATA}/server", "/var/lib/rancher/k3s/data", "/var/lib/kubelet"):
+            for directory in (f"{DATA}/data", f"{DATA}/server", "/var/lib/rancher/k3s/data"):
                 assert not machine.path(directory).exists()
+            assert list(machine.path("/var/lib/kubelet").iterdir()) == []  # the lab has mounted it
