@@ -7,7 +7,6 @@ Source: k3s-io/k3s, cmd/k3s/main.go (extract).
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import re
@@ -15,6 +14,7 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
+from kairos_core.system.files import lock
 from kairos_engine_k3s.launch import DATA_DIRECTORY
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
@@ -53,8 +53,8 @@ def prune(data: Path) -> None:
     try:
         if not _outdated(data):
             return
-        with (data / ".lock").open("a") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        with (data / ".lock").open("a") as file:
+            lock(file.fileno())
             used = _hashes_in_use()
             for directory in _outdated(data):
                 if directory.name not in used:
