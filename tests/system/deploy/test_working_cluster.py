@@ -93,3 +93,5 @@ async def test_a_rented_server_a_machine_at_home_and_one_without_ipv6_form_a_wor
         print(tested.stdout)
         assert tested.code == 0, tested.stdout + tested.stderr
         assert "no DNS Service" not in tested.stdout
+        if "traefik" in getattr(distribution, "addons", ()):  # k3s installs it after the deployment has ended
+            assert "skipped" not in tested.stdout

@@ -22,6 +22,7 @@ pytestmark = [
 SERVER = "/var/lib/rancher/k3s/server"
 DISK = "/var/lib/rancher/ssd"
 CHART = f"{SERVER}/static/charts/shop-1.0.0.tgz"
+ROTATE = f'k3s token rotate --token "$(cat {SERVER}/token)" --new-token rotated'
 
 
 def with_disk(release, point):
@@ -92,9 +93,13 @@ async def test_restores_and_a_growth_keep_the_database_on_its_disk(forks):
             assert list(former.machine.path(DISK).glob("kairos.until-*"))
 
 
-async def test_a_restore_works_although_k3s_cannot_rename_the_directory_of_etcd(forks):
+async def test_restores_work_with_a_disk_for_etcd_alone_and_after_a_rotation_of_the_token(forks):
     release = await release_with_disk(f"{SERVER}/db/etcd")
     k3s = release.sections(elects=True)["k3s"]
     with_etcd = k3s | {"args": [*k3s.get("args", ()), "--cluster-init"]}
     async with cluster_of(forks, 1, distribution=release, k3s=with_etcd) as cluster:
         await take_back_a_change(cluster, "with-etcd", "member/snap/db")
+
+        # Until its next start, k3s refuses its own command for snapshots.
+        await cluster.masters[0].machine.run("sh", "-ec", ROTATE, timeout=TIMEOUT)
+        await take_back_a_change(cluster, "after-the-rotation", "member/snap/db")
