@@ -40,6 +40,9 @@ def readers(agent: ServedNode, stack: ExitStack, count: int, request: bytes) -> 
 def received(client: socket.socket) -> int:
     """Return the number of bytes received until the connection closes."""
     client.settimeout(10)
+    # A kernel that gives up on a stalled client tells it only in the answer to its next packet.
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
     size = 0
     with suppress(ConnectionResetError):
         while piece := client.recv(1 << 16):
