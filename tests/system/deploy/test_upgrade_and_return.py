@@ -176,7 +176,8 @@ CHANGES = {
     "0.4.0": ("p2p: {nat_probing: false}", "p2p.nat_probing", "is an unknown key"),
     "0.5.0": ("p2p: {volumes: {offsite_speed_mb: 0.5}}", "p2p.volumes.offsite_speed_mb", "expected a whole number"),
     "0.6.0": ("p2p: {proxy: {no_proxy: [shop.example]}}", "p2p.proxy", "is an unknown key"),
-    "0.7.0": ("p2p: {images: {quota_mb: 4321}}", None, ""),  # it knows all of today's settings
+    "0.7.0": ("p2p: {images: {quota_mb: 4321}}", None, ""),  # these two know all of today's settings
+    "0.8.0": ("p2p: {images: {quota_mb: 4321}}", None, ""),
 }
 """For each release, a change after the upgrade. If the release refuses it, also its key and the release's words."""
 
@@ -206,5 +207,5 @@ async def test_a_cluster_keeps_its_outside_copy_and_notifications_both_ways(site
     await site.sh(f"echo '{change}' > change.yaml && kairos apply change.yaml --yes")
     await go_back(site, kubectl, old, setting, complaint)
     assert await require_copy_and_message("third") == {"first", "second", "third"}
-    if release in ("0.6.0", "0.7.0"):
+    if release in ("0.6.0", "0.7.0", "0.8.0"):
         assert await kubernetes_starts(site) == starts
