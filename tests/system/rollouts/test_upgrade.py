@@ -3,6 +3,7 @@
 import asyncio
 import hashlib
 import json
+import re
 import sys
 from pathlib import Path
 
@@ -45,7 +46,7 @@ async def until_running(agents: list[Agent], version: str) -> None:
 
 def starts(agent: Agent) -> list[str]:
     [log] = agent.machine.path("/var/log").glob("k3s*.log")
-    return [line.split()[-1].strip('"') for line in log.read_text().splitlines() if "Starting k3s" in line]
+    return re.findall(r"Starting k3s (?:agent )?(\S+)", log.read_text())
 
 
 async def add_node(lab: Lab, name: str, config: str) -> Agent:
