@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core.model import API_PORT
+from kairos_core.node.replica import HOUSEKEEPING
 from kairos_sdk.kubernetes.client import WATCH_SECONDS
 from kairos_testing.agents import Network, launch
 from kairos_testing.lifecycle import membership
@@ -22,8 +23,8 @@ pytestmark = pytest.mark.simulation
 DAY = 86400
 MAX_PER_DAY = 3000
 
-SETTLE = 70
-"""Seconds in which the nodes notice that the laptop has left, and save the list of members."""
+SETTLE = 30 + 2 * HOUSEKEEPING
+"""Seconds in which the nodes notice that the laptop has left, and save the list of members at a random time."""
 
 
 async def idle(lab, seconds):
