@@ -47,7 +47,7 @@ class DataDirectory:
         self._previous = path.with_name(f"{path.name}{_PREVIOUS}")  # only new data is in place
 
     def retire(self) -> list[Path]:
-        """Set the content aside for good, and return where it is. After an interruption, call this again."""
+        """Set the content aside permanently, and return where it is. After an interruption, call this again."""
         if not os.path.lexists(self._path):
             return []
         if not self.is_being_replaced:
