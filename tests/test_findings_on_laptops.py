@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from kairos_app.cli.rootless import unprivileged
+from kairos_app.cli.bridges.rootless import unprivileged
 from kairos_app.control.node_report import NodeReport
 from kairos_app.doctor.hidden_jobs import jobs_hidden_from_laptops
 from kairos_app.load_balancer.failover import failover_of
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.controller import Actions, LocalState
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.config import parse_config
 from kairos_core.model import Finding, Role, Severity
 from kairos_core.registry.registry import load_plugins
@@ -23,10 +23,10 @@ from kairos_testing.lifecycle.new_bridge import LOCAL_CODES
 ROOT = Path(__file__).parent.parent
 PAGE = (ROOT / "docs/reference/findings.md").read_text()
 
-OF_THE_AGENT = ("kairos_app/health/", "kairos_core/health/", "kairos_core/cluster/address_pool.py")
+OF_THE_AGENT = ("kairos_app/health/", "kairos_core/health/", "kairos_core/cluster/addresses/address_pool.py")
 """The checks that every agent and bridge runs."""
 
-ON_REQUEST = ("kairos_app/cli/doctor_requests.py", "kairos_failover/risks.py", "kairos_failover/survey.py")
+ON_REQUEST = ("kairos_app/cli/diagnosis/doctor_requests.py", "kairos_failover/risks.py", "kairos_failover/survey.py")
 """The checks for which `kairos doctor` asks separately."""
 
 IN_THE_BRIDGE = {

@@ -26,12 +26,12 @@ HOMES = ("builtin/", "config/", "yaml/", "registry/builtin_names.py")
 
 SAME_WORD = {
     "cli/bridge.py": {"dht", "vpn"},  # EdgeVPN's flags, written as a Kairos file
-    "cli/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
-    "cli/local_agent.py": {"vpn"},  # a section of the configuration
+    "cli/bridges/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
+    "cli/bridges/local_agent.py": {"vpn"},  # a section of the configuration
     "doctor/pod_ip_versions.py": {"vpn"},
-    "cli/run_node.py": {"failover"},  # the agent's choice of a live API server
+    "cli/agent/run_node.py": {"failover"},  # the agent's choice of a live API server
     "control/agent_control.py": {"failover"},
-    "cli/version.py": {"sqlite"},  # the library
+    "cli/about/version.py": {"sqlite"},  # the library
     "datastore/files.py": {"sqlite"},  # the format of a Kubernetes datastore
     "service/shown_values.py": {"sqlite"},  # the scheme of a datastore's URL
     # kinds of Kubernetes that others install, also where no plugin for them is installed

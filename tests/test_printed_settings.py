@@ -14,9 +14,9 @@ from kairos_deploy.file_check import check_file
 from kairos_deploy.new_config import Choices, new_config
 from kairos_fleet.cli.apply import _read
 
-from kairos_app.cli.install import install
-from kairos_app.cli.start import read_config
-from kairos_app.cli.validate import validate
+from kairos_app.cli.agent.install import install
+from kairos_app.cli.agent.start import read_config
+from kairos_app.cli.configuration.validate import validate
 from kairos_app.doctor.effective_config import effective_settings
 from kairos_core import ConfigError
 from kairos_core.agent.assembly import make_parts

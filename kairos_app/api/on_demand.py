@@ -1,4 +1,4 @@
-"""Finds a cluster's bridge, or starts one in the background. `kairos_app.cli.idle_bridge` is the bridge's side.
+"""Finds a cluster's bridge, or starts one in the background. `kairos_app.cli.bridges.idle_bridge` is the bridge's side.
 
 Commands and a bridge that was started on demand share these files in its run directory:
 

@@ -11,7 +11,7 @@ from starlette.responses import Response
 from kairos_app.api.machine_lookup import resolve_peer
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_app.api.schema import GenerationWish, shape
-from kairos_core.cluster.continuation import Change
+from kairos_core.cluster.generations.continuation import Change
 from kairos_core.cluster.machine_lookup import is_peer_id
 from kairos_core.model import PeerId
 

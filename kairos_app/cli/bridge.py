@@ -14,15 +14,15 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from kairos_app.api.clusters import selected_cluster
-from kairos_app.cli.bridge_files import files_directory
+from kairos_app.cli.agent.run_node import Listening, run_node
+from kairos_app.cli.agent.start import DEFAULT_RUN, Documents, read_config
+from kairos_app.cli.bridges.bridge_files import files_directory
+from kairos_app.cli.bridges.ignored_flags import GoFlags, pass_over
+from kairos_app.cli.bridges.local_agent import BRIDGE_RUN, LocalAgent, with_free_vpn_port, without_tunnel
+from kairos_app.cli.bridges.other_bridges import RunningBridge, choose_listening, find_users_bridge
+from kairos_app.cli.bridges.rootless import make_run_directory, needs_root, unprivileged
 from kairos_app.cli.examples import examples
-from kairos_app.cli.ignored_flags import GoFlags, pass_over
-from kairos_app.cli.local_agent import BRIDGE_RUN, LocalAgent, with_free_vpn_port, without_tunnel
 from kairos_app.cli.options import cluster_option, config_option
-from kairos_app.cli.other_bridges import RunningBridge, choose_listening, find_users_bridge
-from kairos_app.cli.rootless import make_run_directory, needs_root, unprivileged
-from kairos_app.cli.run_node import Listening, run_node
-from kairos_app.cli.start import DEFAULT_RUN, Documents, read_config
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.system import IS_LINUX, IS_WINDOWS
 
@@ -136,7 +136,9 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
     config = _beside_others(config, run_dir, other, agent)
     config = _choose_tunnel(config, plugins, agent, is_on_demand=given["on_demand"])
     if given["on_demand"]:
-        from kairos_app.cli.idle_bridge import idle_limit  # not earlier: `read_config` imports the API while it waits
+        from kairos_app.cli.bridges.idle_bridge import (
+            idle_limit,  # not earlier: `read_config` imports the API while it waits
+        )
 
         listening.idle_limit = idle_limit()
     if not (given["token"] or given["network_id"]):  # otherwise the files may describe another cluster
@@ -276,7 +278,7 @@ def _subnet_in(token: str) -> str:
 
 def _documents(paths: tuple[Path, ...]) -> Documents:
     """Read the configuration files. An EdgeVPN config or a token file is converted to a cloud-config with its token."""
-    from kairos_app.cli.token_file import token_in_file
+    from kairos_app.cli.configuration.token_file import token_in_file
     from kairos_core.host.files import read_documents
 
     documents = []

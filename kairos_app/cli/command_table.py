@@ -37,13 +37,15 @@ class Builtin(NamedTuple):
 
 
 COMMANDS: dict[str, Builtin] = {
-    "status": Builtin("kairos_app.cli.status:status", "Show the machines and their health.", "everyday"),
-    "ping": Builtin("kairos_app.cli.ping:ping", "Show the round-trip time and the path to a machine.", "everyday"),
+    "status": Builtin("kairos_app.cli.diagnosis.status:status", "Show the machines and their health.", "everyday"),
+    "ping": Builtin(
+        "kairos_app.cli.diagnosis.ping:ping", "Show the round-trip time and the path to a machine.", "everyday"
+    ),
     "get-kubeconfig": Builtin(
         "kairos_app.cli.kubeconfig:get_kubeconfig", "Print the kubeconfig of the cluster.", "everyday"
     ),
     "doctor": Builtin(
-        "kairos_app.cli.doctor:doctor", "Check the cluster and this machine, and suggest fixes.", "everyday"
+        "kairos_app.cli.diagnosis.doctor:doctor", "Check the cluster and this machine, and suggest fixes.", "everyday"
     ),
     "bridge": Builtin("kairos_app.cli.bridge:bridge", "Join the network from an administrator's computer.", "everyday"),
     "demo": Builtin("kairos_app.cli.demo:demo", "Run a demo cluster in namespaces on this machine.", "setup"),
@@ -54,51 +56,69 @@ COMMANDS: dict[str, Builtin] = {
         "kairos_app.cli.token:generate_token", "Print only a new token (upstream's form of init).", "setup"
     ),
     "validate": Builtin(
-        "kairos_app.cli.validate:validate", "Check cloud-config files (default: this machine's files).", "setup"
+        "kairos_app.cli.configuration.validate:validate",
+        "Check cloud-config files (default: this machine's files).",
+        "setup",
     ),
     "install": Builtin(
-        "kairos_app.cli.install:install", "Install the agent as a service that starts at boot.", "setup"
+        "kairos_app.cli.agent.install:install", "Install the agent as a service that starts at boot.", "setup"
     ),
     "start": Builtin(
-        "kairos_app.cli.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
+        "kairos_app.cli.agent.start:start", "Run the agent: find peers, take a role, start Kubernetes.", "setup"
     ),
-    "admit": Builtin("kairos_app.cli.admit:admit", "List or approve the machines that wait to join.", "machines"),
+    "admit": Builtin(
+        "kairos_app.cli.machines.admit:admit", "List or approve the machines that wait to join.", "machines"
+    ),
     "node": Builtin(
-        "kairos_app.cli.node:node", "Remove a machine, or replace a dead one.", "machines", is_everyday=True
+        "kairos_app.cli.machines.node:node", "Remove a machine, or replace a dead one.", "machines", is_everyday=True
     ),
-    "role": Builtin("kairos_app.cli.role:role", "List and set the roles of nodes.", "machines"),
+    "role": Builtin("kairos_app.cli.machines.role:role", "List and set the roles of nodes.", "machines"),
     "cluster": Builtin(
-        "kairos_app.cli.cluster:cluster", "List, test or replace clusters, or change masters.", "machines"
+        "kairos_app.cli.machines.cluster:cluster", "List, test or replace clusters, or change masters.", "machines"
     ),
-    "leave": Builtin("kairos_app.cli.leave:leave", "Remove this machine from the cluster and the network.", "machines"),
+    "leave": Builtin(
+        "kairos_app.cli.machines.leave:leave", "Remove this machine from the cluster and the network.", "machines"
+    ),
     "join": Builtin(
-        "kairos_app.cli.leave:join", "Let this machine rejoin the network after `kairos leave`.", "machines"
+        "kairos_app.cli.machines.leave:join", "Let this machine rejoin the network after `kairos leave`.", "machines"
     ),
     "uninstall": Builtin(
-        "kairos_app.cli.uninstall:uninstall", "Remove the agent's service from this machine.", "machines"
+        "kairos_app.cli.agent.uninstall:uninstall", "Remove the agent's service from this machine.", "machines"
     ),
-    "operator": Builtin("kairos_app.cli.operator:operator", "Create, show or recover the operator key.", "security"),
-    "revoke": Builtin("kairos_app.cli.revoke:revoke", "Permanently ban a stolen or lost machine.", "security"),
+    "operator": Builtin(
+        "kairos_app.cli.security.operator:operator", "Create, show or recover the operator key.", "security"
+    ),
+    "revoke": Builtin("kairos_app.cli.security.revoke:revoke", "Permanently ban a stolen or lost machine.", "security"),
     "rotate": Builtin(
-        "kairos_app.cli.rotate:rotate_command", "Rotate the network secret without downtime.", "security"
+        "kairos_app.cli.security.rotate:rotate_command", "Rotate the network secret without downtime.", "security"
     ),
     "config": Builtin(
-        "kairos_app.cli.config:config", "Show the effective settings, and the source of each.", "inspect"
+        "kairos_app.cli.configuration.config:config", "Show the effective settings, and the source of each.", "inspect"
     ),
-    "plan": Builtin("kairos_app.cli.plan:plan", "Show how Kubernetes would be started on this machine.", "inspect"),
-    "engine": Builtin("kairos_app.cli.engine:engine", "Manage the Kubernetes service on this machine.", "inspect"),
-    "ledger": Builtin("kairos_app.cli.ledger:ledger", "Read, write and watch the ledger.", "inspect"),
-    "uuid": Builtin("kairos_app.cli.status:uuid", "Print the peer id of this machine.", "inspect"),
-    "self": Builtin("kairos_app.cli.self_commands:self_group", "Test this installation, or switch versions.", HIDDEN),
-    "help": Builtin("kairos_app.cli.help:help_command", "Show the help of a command.", "other"),
+    "plan": Builtin(
+        "kairos_app.cli.configuration.plan:plan", "Show how Kubernetes would be started on this machine.", "inspect"
+    ),
+    "engine": Builtin(
+        "kairos_app.cli.agent.engine:engine", "Manage the Kubernetes service on this machine.", "inspect"
+    ),
+    "ledger": Builtin("kairos_app.cli.diagnosis.ledger:ledger", "Read, write and watch the ledger.", "inspect"),
+    "uuid": Builtin("kairos_app.cli.diagnosis.status:uuid", "Print the peer id of this machine.", "inspect"),
+    "self": Builtin(
+        "kairos_app.cli.agent.self_commands:self_group", "Test this installation, or switch versions.", HIDDEN
+    ),
+    "help": Builtin("kairos_app.cli.about.help:help_command", "Show the help of a command.", "other"),
     "completion": Builtin(
-        "kairos_app.cli.help:completion", "Print the completion script for bash, zsh or fish.", "other"
+        "kairos_app.cli.about.help:completion", "Print the completion script for bash, zsh or fish.", "other"
     ),
-    "credential": Builtin("kairos_app.cli.credential:credential", "Start the bridge and authenticate kubectl.", HIDDEN),
-    "plugins": Builtin("kairos_app.cli.plugins:plugins", "List, install, remove or create plugins.", "other"),
-    "schema": Builtin("kairos_app.cli.validate:schema", "Print the JSON schema of the configuration.", "other"),
+    "credential": Builtin(
+        "kairos_app.cli.kubectl.credential:credential", "Start the bridge and authenticate kubectl.", HIDDEN
+    ),
+    "plugins": Builtin("kairos_app.cli.plugins.commands:plugins", "List, install, remove or create plugins.", "other"),
+    "schema": Builtin(
+        "kairos_app.cli.configuration.validate:schema", "Print the JSON schema of the configuration.", "other"
+    ),
     "version": Builtin(
-        "kairos_app.cli.version:version", "Print the versions of Kairos, its plugins and the platform.", "other"
+        "kairos_app.cli.about.version:version", "Print the versions of Kairos, its plugins and the platform.", "other"
     ),
 }
 

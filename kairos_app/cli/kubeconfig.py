@@ -105,7 +105,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
     if merge:
-        from kairos_app.cli.exec_entry import with_exec_entry
+        from kairos_app.cli.kubectl.exec_entry import with_exec_entry
 
         context = context or checked_network(client, None)
         if is_local:
@@ -134,7 +134,7 @@ def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json:
 
 def _issue_for_user(**options: Any) -> None:
     """Run the plugin command that prints a kubeconfig for a colleague."""
-    from kairos_app.cli.plugin_commands import find_plugin_command
+    from kairos_app.cli.plugins.plugin_commands import find_plugin_command
 
     if (offer := find_plugin_command("get-kubeconfig.user")) is None:
         raise ControlError("--user needs the built-in plugin `access`, which did not load. See: kairos plugins list")
@@ -187,7 +187,7 @@ def _fetch(client: ApiClient, query: Mapping[str, str], progress: Progress | Non
     try:
         return client.text("kubeconfig", query=query)
     except NotFoundError:
-        from kairos_app.cli.kubeconfig_grant import fetch_granted
+        from kairos_app.cli.kubectl.kubeconfig_grant import fetch_granted
 
         if _is_bridge_in_contact(client.status()):  # it may have reached the machines a moment ago
             client.catch_up()

@@ -23,7 +23,7 @@ def check_selected_cluster(paths: Sequence[Path] = (), *, is_disruptive: bool = 
         return
 
     from kairos_app.api.clusters import VARIABLE, known_clusters, selected_name
-    from kairos_app.cli.local_agent import has_agent_identity
+    from kairos_app.cli.bridges.local_agent import has_agent_identity
 
     name = selected_name()
     if name is None:
@@ -46,7 +46,7 @@ def _own_network(paths: Sequence[Path]) -> tuple[str, str] | None:
     if not IS_LINUX:
         return None
 
-    from kairos_app.cli.local_agent import LocalAgent
+    from kairos_app.cli.bridges.local_agent import LocalAgent
     from kairos_app.doctor.config_summary import summarize_config
     from kairos_app.install.installer import installed_configs
     from kairos_core.host.files import read_documents

@@ -13,10 +13,10 @@ from typing import Any
 import yaml
 
 from kairos_app.api.clusters import selected_cluster, selected_name
+from kairos_app.cli.agent.log_format import set_up_logging, show_names_in_logs
+from kairos_app.cli.agent.run_node import first_error, operator_keys
 from kairos_app.cli.bridge import joining_settings, read_operator_config
-from kairos_app.cli.log_format import set_up_logging, show_names_in_logs
-from kairos_app.cli.rootless import unprivileged
-from kairos_app.cli.run_node import first_error, operator_keys
+from kairos_app.cli.bridges.rootless import unprivileged
 from kairos_core.errors import KairosError, TransportError
 from kairos_core.host.files import write_whole
 from kairos_core.interfaces.job import JobHost

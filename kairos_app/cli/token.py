@@ -87,7 +87,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     a random VPN subnet that this machine does not use. With --nodes, the VPN and pod subnets are large enough.
     """
     from kairos_app.cli.operator_key import ensure_key
-    from kairos_core.cluster.address_pool import pod_network_for
+    from kairos_core.cluster.addresses.address_pool import pod_network_for
 
     if renew is not None:
         _print_renewed(renew)
@@ -133,7 +133,7 @@ def token_for_nodes(text: str, nodes: int) -> str:
 
 
 def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:
-    from kairos_core.cluster.address_pool import pod_network_for
+    from kairos_core.cluster.addresses.address_pool import pod_network_for
     from kairos_core.net.vpn_settings import NEW_CLUSTER_PORT
     from kairos_sdk.overlay.random_pool import random_pool
 
@@ -155,7 +155,7 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
 
 
 def _print_renewed(file: Path) -> None:
-    from kairos_app.cli.renew_config import renewed_config
+    from kairos_app.cli.configuration.renew_config import renewed_config
 
     context = click.get_current_context()
     if sum(context.get_parameter_source(name) is not click.core.ParameterSource.DEFAULT for name in context.params) > 1:

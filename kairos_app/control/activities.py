@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import islice
 
 from kairos_app.control import removal, replacement
-from kairos_core.cluster import leave_requests
 from kairos_core.cluster.machine_names import safe_name
+from kairos_core.cluster.removal import leave_requests
 from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.health.situation import Situation
 from kairos_core.interfaces.job import Activity, ActivityState

@@ -27,12 +27,14 @@ from kairos_app.health.summary import as_warning
 from kairos_app.load_balancer.failover import PortReadiness, failover_of
 from kairos_core.agent.agent import Node
 from kairos_core.agent.traffic import Traffic, total
-from kairos_core.cluster import datastore, leave_requests, roles
-from kairos_core.cluster.continuation import Change
-from kairos_core.cluster.leases import held_by
+from kairos_core.cluster import datastore
+from kairos_core.cluster.addresses.leases import held_by
+from kairos_core.cluster.generations.continuation import Change
+from kairos_core.cluster.joining.node_name import kubernetes_name
 from kairos_core.cluster.machine_lookup import MachineNames
-from kairos_core.cluster.node_name import kubernetes_name
-from kairos_core.cluster.role_authorization import may_set
+from kairos_core.cluster.masters import roles
+from kairos_core.cluster.masters.role_authorization import may_set
+from kairos_core.cluster.removal import leave_requests
 from kairos_core.cluster.view import NodeEntry
 from kairos_core.errors import ControlError, KairosError, NetworkError, ProtocolError, StoreError
 from kairos_core.health.events import Event

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from kairos_app.control.peer_paths import reaches_privately
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import roles
+from kairos_core.cluster.masters import roles
 from kairos_core.model import Command, EngineState, Finding, FindingKind, PeerId, Remedy, Role, Severity
 
 _OUT_OF_REACH = FindingKind("elastic-ip-at-other-site", is_per_machine=True)

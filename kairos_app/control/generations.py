@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from kairos_app.control.refusals import NEEDS_ORDER
-from kairos_core.cluster import forgotten_masters, roles
-from kairos_core.cluster.fencing import CONFIRM, abandoned_for, rivals, stronger
-from kairos_core.cluster.lost_cluster import check_is_lost
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.generations.fencing import CONFIRM, abandoned_for, rivals, stronger
+from kairos_core.cluster.generations.lost_cluster import check_is_lost
 from kairos_core.cluster.machine_names import safe_name
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.roles import ready_masters
+from kairos_core.cluster.masters import forgotten_masters, roles
+from kairos_core.cluster.masters.roles import ready_masters
 from kairos_core.cluster.view import Phase, View
 from kairos_core.errors import ControlError, StoreError
 from kairos_core.model import Role

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import succession
-from kairos_core.cluster.leases import Claim
+from kairos_core.cluster.addresses.leases import Claim
+from kairos_core.cluster.removal import succession
 from kairos_core.errors import StoreError
 from kairos_core.host.files import write_whole
 from kairos_core.ledger.buckets import LEASES, VPN_PEERS

@@ -21,7 +21,7 @@ from kairos_core.model import Finding, PeerId, Role, Severity
 
 if TYPE_CHECKING:
     from kairos_app.load_balancer.failover import PortReadiness
-    from kairos_core.cluster.continuation import Change
+    from kairos_core.cluster.generations.continuation import Change
     from kairos_core.interfaces.action import DashboardAction
     from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook

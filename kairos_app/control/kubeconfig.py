@@ -12,8 +12,8 @@ from kairos_app.kubeconfig.errors import NOT_SHARED_YET, NOT_TRUSTED
 from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
 from kairos_app.load_balancer.failover import Failover, through_vpn
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import roles
-from kairos_core.cluster.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.generations.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role

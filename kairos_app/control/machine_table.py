@@ -8,7 +8,8 @@ from kairos_app.control.interface import MachineStatus
 from kairos_app.health.peer_paths import PeerPath
 from kairos_app.health.summary import MachineState, machine_states
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import forgotten_masters, leases, roles
+from kairos_core.cluster.addresses import leases
+from kairos_core.cluster.masters import forgotten_masters, roles
 from kairos_core.cluster.view import NodeEntry, Report
 from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.situation import Situation

@@ -37,8 +37,8 @@ from kairos_app.health.unnamed_sites import examine_sites
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import datastore
-from kairos_core.cluster.address_pool import UNKNOWN_SUBNET
-from kairos_core.cluster.election import guarantee, largest_needed_to_start
+from kairos_core.cluster.addresses.address_pool import UNKNOWN_SUBNET
+from kairos_core.cluster.election.rounds import guarantee, largest_needed_to_start
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.gossip.wire import Life
 from kairos_core.health.connectivity import examine_reach

@@ -10,7 +10,7 @@ from typing import Any
 
 from kairos_app.health.operator_keys import UNCONFIRMED, Difference, KeyComparison
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import roles
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.ledger.buckets import DECISIONS, PEERS
 from kairos_core.model import Command, Finding, PeerId, Remedy, Severity

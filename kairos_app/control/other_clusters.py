@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kairos_app.health.other_network_ids import examine_network_ids
 from kairos_core.agent.agent import Node
-from kairos_core.cluster import roles
 from kairos_core.cluster.machine_lookup import MachineNames
+from kairos_core.cluster.masters import roles
 from kairos_core.ledger.buckets import PEERS
 from kairos_core.model import Finding, PeerId
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from kairos_core.cluster import master_departure, roles
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.masters import master_departure, roles
 from kairos_core.cluster.view import Report, View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity

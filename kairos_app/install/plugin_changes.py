@@ -71,7 +71,7 @@ def _check() -> PluginState:
     with tempfile.TemporaryDirectory() as work:
         result = Path(work, "result.json")
         # -B: a compiled file that pip has not recorded would outlive its package.
-        command = (sys.executable, "-P", "-B", "-m", "kairos_app.cli.plugin_check", str(result))
+        command = (sys.executable, "-P", "-B", "-m", "kairos_app.cli.plugins.plugin_check", str(result))
         try:
             done = subprocess.run(command, input=b"", capture_output=True, timeout=TIMEOUT, check=False)
         except subprocess.TimeoutExpired as error:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import hashlib
 from dataclasses import dataclass
 
-from kairos_core.cluster import roles
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import ApiServer, View
 from kairos_core.model import Address, EngineState
 

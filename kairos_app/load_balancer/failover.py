@@ -24,7 +24,7 @@ from kairos_app.kubeconfig.api_servers import api_addresses, balancer_port, is_r
 from kairos_app.load_balancer.tcp_proxy import Balancer, connect_first
 from kairos_core.agent.agent import Node
 from kairos_core.agent.assembly import network_block
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
 from kairos_core.model import Address, Finding, Severity
 from kairos_core.runtime.clock import wait_until_set

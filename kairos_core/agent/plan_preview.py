@@ -14,7 +14,7 @@ from kairos_core.agent.assembly import (
     remedy_for_absent,
     why_absent,
 )
-from kairos_core.cluster.node_name import kubernetes_name
+from kairos_core.cluster.joining.node_name import kubernetes_name
 from kairos_core.config import Config
 from kairos_core.errors import EngineError, PluginError
 from kairos_core.host.lan_addresses import attachment_of, lan_attachment

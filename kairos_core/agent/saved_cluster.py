@@ -15,11 +15,11 @@ from pathlib import Path
 
 from kairos_core.agent.assembly import operator_of
 from kairos_core.agent.state_directory import has_left, saved_elections
-from kairos_core.cluster import leave_requests
 from kairos_core.cluster.durable_state import DurableState
-from kairos_core.cluster.ordered_state import OrderedStateReader
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.peer_filter import REMOVED, PeerFilter
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.generations.ordered_state import OrderedStateReader
+from kairos_core.cluster.removal import leave_requests
+from kairos_core.cluster.removal.peer_filter import REMOVED, PeerFilter
 from kairos_core.cluster.view import OrderedState, View
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
 from kairos_core.config import P2P, Config

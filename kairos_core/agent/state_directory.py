@@ -37,10 +37,10 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.agent import state_files
-from kairos_core.cluster.age import Uptime
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, Leaving
-from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
-from kairos_core.cluster.verdicts import decode_verdicts
+from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
+from kairos_core.cluster.generations.age import Uptime
+from kairos_core.cluster.generations.verdicts import decode_verdicts
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ProtocolError, StoreError
 from kairos_core.host.damaged_files import keep_copy, read_copy, read_intact, read_json

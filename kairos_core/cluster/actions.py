@@ -6,10 +6,10 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
 from kairos_core.cluster.local_state import LocalState, Restore
-from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import Phase
 from kairos_core.model import NodePlan, PeerId, Role
 from kairos_core.settings import SecretStr

@@ -6,9 +6,9 @@ the database was configured, and publish it. A worker's own configuration proves
 
 from __future__ import annotations
 
-from kairos_core.cluster import roles
 from kairos_core.cluster.actions import Spec
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import Report, View
 from kairos_core.model import EngineState, Role
 

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from kairos_core.cluster.age import Uptime
-from kairos_core.cluster.paxos import Ballots, Decision, Recovery
-from kairos_core.cluster.verdicts import Verdict
+from kairos_core.cluster.election.paxos import Ballots, Decision, Recovery
+from kairos_core.cluster.generations.age import Uptime
+from kairos_core.cluster.generations.verdicts import Verdict
 from kairos_core.settings import SecretStr
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from kairos_core.cluster.age import Age, Stopwatch
 from kairos_core.cluster.durable_state import DurableState
-from kairos_core.cluster.election import Candidacy
-from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.cluster.election.rounds import Candidacy
+from kairos_core.cluster.generations.age import Age, Stopwatch
+from kairos_core.cluster.joining.join_token_versions import JoinToken
 from kairos_core.model import Attachment, EngineState, EngineStatus, NodePlan, PeerId
 from kairos_core.settings import SecretStr
 

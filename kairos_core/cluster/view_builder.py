@@ -15,10 +15,10 @@ from dataclasses import dataclass, field, replace
 from ipaddress import ip_network
 from typing import Any
 
-from kairos_core.cluster.age import Age
-from kairos_core.cluster.histories import Position, decode_cluster_ids
-from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
-from kairos_core.cluster.verdicts import Verdict, decode_verdicts
+from kairos_core.cluster.election.paxos import Ballot, Decision, VoterRegister
+from kairos_core.cluster.generations.age import Age
+from kairos_core.cluster.generations.histories import Position, decode_cluster_ids
+from kairos_core.cluster.generations.verdicts import Verdict, decode_verdicts
 from kairos_core.cluster.view import (
     GENERATION_BYTES,
     MAX_NEEDED,

@@ -39,5 +39,5 @@ def __getattr__(name: str) -> Any:
 
         return parse_config
     if name == "config_schema":
-        return import_module("kairos_app.cli.config_schema").config_schema
+        return import_module("kairos_app.cli.configuration.config_schema").config_schema
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

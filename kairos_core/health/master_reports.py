@@ -9,8 +9,8 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Any
 
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.machine_names import is_safe_name
-from kairos_core.cluster.paxos import Decision
 from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kairos_core.cluster import master_departure, master_replacement, roles
-from kairos_core.cluster.master_departure import Obstacle
+from kairos_core.cluster.masters import master_departure, master_replacement, roles
+from kairos_core.cluster.masters.master_departure import Obstacle
 from kairos_core.health.situation import Situation
 from kairos_core.model import PeerId
 

@@ -6,9 +6,10 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
-from kairos_core.cluster import datastore, roles
+from kairos_core.cluster import datastore
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.machine_names import safe_name
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import Report, View
 from kairos_core.model import Command, EngineState, PeerId, Remedy, Role
 

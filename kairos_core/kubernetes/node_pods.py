@@ -17,7 +17,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
 
-from kairos_core.cluster.node_name import NODE_NAME
+from kairos_core.cluster.joining.node_name import NODE_NAME
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.api_requests import AnswerTooLargeError, SlowAnswerError, request_server, silence
 from kairos_core.kubernetes.credentials import parse_kubeconfig

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import asdict
 from datetime import datetime
 
-from kairos_core.cluster.node_sync import Node, Record
+from kairos_core.cluster.removal.node_sync import Node, Record
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.node_pods import NodePods
 from kairos_core.kubernetes.objects import ClusterObjects, Object

@@ -8,7 +8,7 @@ from math import inf
 from random import Random
 from typing import Any
 
-from kairos_core.cluster.non_members import NonMembers
+from kairos_core.cluster.removal.non_members import NonMembers
 from kairos_core.health.rotation_checks import waiting_finding
 from kairos_core.ledger.buckets import AWAY
 from kairos_core.model import Address, Finding

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from kairos_core.cluster import roles
-from kairos_core.cluster.join_token_versions import JoinToken, newest, own_token
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN, Share, text_to_share
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.joining.join_token_versions import JoinToken, newest, own_token
+from kairos_core.cluster.joining.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN, Share, text_to_share
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.model import EngineStatus, PeerId
 from kairos_core.node.sealed_secrets import SealedSecrets

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from itertools import islice
 from math import inf
 
-from kairos_core.cluster.election import Wait
+from kairos_core.cluster.election.rounds import Wait
 from kairos_core.model import Address
 
 ANSWER_TIMEOUT = 170.0

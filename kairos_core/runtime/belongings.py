@@ -6,8 +6,8 @@ import asyncio
 from contextlib import suppress
 from ipaddress import IPv4Address
 
-from kairos_core.cluster import succession
-from kairos_core.cluster.leases import Holding
+from kairos_core.cluster.addresses.leases import Holding
+from kairos_core.cluster.removal import succession
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine
 from kairos_core.ledger.buckets import SET_ASIDE

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import logging
 
-from kairos_core.cluster import datastore, leave_requests
+from kairos_core.cluster import datastore
 from kairos_core.cluster.durable_state import Leaving
+from kairos_core.cluster.removal import leave_requests
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.needed_masters import why_needed
 from kairos_core.health.situation import Situation

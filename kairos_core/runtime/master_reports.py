@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from kairos_core.cluster.continuation import has_current_data
+from kairos_core.cluster.generations.continuation import has_current_data
 from kairos_core.health.master_reports import DeletedNodes, MasterReport
 from kairos_core.health.situation import Situation
 from kairos_core.ledger.buckets import MASTER_REPORTS

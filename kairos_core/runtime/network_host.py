@@ -10,7 +10,7 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Any
 
-from kairos_core.cluster import leases as addresses
+from kairos_core.cluster.addresses import leases as addresses
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import NetworkError
 from kairos_core.host.threads import finish_in_thread

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from kairos_core.cluster.node_removal import NodeRemoval, with_secrets_of
+from kairos_core.cluster.removal.node_removal import NodeRemoval, with_secrets_of
 from kairos_core.cluster.view import RemovalStatus, shortened
 from kairos_core.errors import EngineError
 from kairos_core.interfaces import Engine

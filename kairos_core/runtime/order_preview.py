@@ -8,12 +8,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from kairos_core.cluster import continuation, roles
-from kairos_core.cluster.fencing import UNDECIDED, is_disputed, is_undecided
-from kairos_core.cluster.histories import SignedGeneration
-from kairos_core.cluster.lost_cluster import check_is_lost
-from kairos_core.cluster.ordered_state import confirming_order, draft_generation, replacing_order
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.generations import continuation
+from kairos_core.cluster.generations.fencing import UNDECIDED, is_disputed, is_undecided
+from kairos_core.cluster.generations.histories import SignedGeneration
+from kairos_core.cluster.generations.lost_cluster import check_is_lost
+from kairos_core.cluster.generations.ordered_state import confirming_order, draft_generation, replacing_order
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
 from kairos_core.ledger.buckets import DECISIONS, VALUES

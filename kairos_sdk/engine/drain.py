@@ -15,7 +15,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-from kairos_core.cluster.node_name import NODE_NAME
+from kairos_core.cluster.joining.node_name import NODE_NAME
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.objects import Object
 from kairos_sdk.kubernetes.drain_obstacles import is_drained, is_stopping

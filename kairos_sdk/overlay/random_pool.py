@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from ipaddress import IPv4Network
 
-from kairos_core.cluster.address_pool import pool_for
+from kairos_core.cluster.addresses.address_pool import pool_for
 from kairos_core.host import netlink
 from kairos_core.net.prefixes import Prefix, is_almost_default
 

@@ -13,7 +13,7 @@ from kairos_deploy.builder.bytecode import CAN_COMPILE
 from kairos_deploy.builder.runtime import FILES, PYTHON
 from kairos_deploy.builder.wheels import MACHINES
 
-from kairos_app.cli.manual import manuals
+from kairos_app.cli.about.manual import manuals
 from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
 from kairos_core import KairosError
 from kairos_sdk.host.releases import NAMESPACE

@@ -9,7 +9,7 @@ import pytest
 
 from kairos_core.agent.state_directory import StateDirectory, come_back, has_left
 from kairos_core.cluster.durable_state import ClusterTokens, DurableState, Leaving, fenced_off, forgotten
-from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
+from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
 from kairos_core.errors import StoreError
 from kairos_core.model import PeerId
 from kairos_core.settings import SecretStr

@@ -13,7 +13,7 @@ from kairos_app.api.client import AgentError, ApiClient
 from kairos_app.api.clusters import known_clusters, new_cluster_file, remember_cluster, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import kairos
-from kairos_app.cli.idle_bridge import DELIVERY, TICK, IdleTimer, idle_limit
+from kairos_app.cli.bridges.idle_bridge import DELIVERY, TICK, IdleTimer, idle_limit
 from kairos_app.cli.operator_key import key_files
 from kairos_core.errors import ConfigError, ControlError
 from kairos_testing.agents import Network

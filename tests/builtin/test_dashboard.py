@@ -12,7 +12,7 @@ import pytest
 import kairos_app.builtin.dashboard.routes
 from kairos_app.api.schema import machine_document
 from kairos_app.builtin.dashboard.overview import overview
-from kairos_app.cli.status_text import format_machines
+from kairos_app.cli.diagnosis.status_text import format_machines
 from kairos_app.health.summary import MachineState
 from kairos_core import Finding, Role, Severity
 from kairos_testing.control import FakeControl, fake_machine

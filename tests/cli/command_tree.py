@@ -11,7 +11,8 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli import kairos, plugin_commands
+from kairos_app.cli import kairos
+from kairos_app.cli.plugins import plugin_commands
 
 
 def walk(command=kairos, parent=None, name="kairos"):

@@ -15,15 +15,17 @@ import click
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_app.cli import cluster as cluster_command
-from kairos_app.cli import doctor as doctor_command
-from kairos_app.cli import kairos, plugin_commands, status
+from kairos_app.cli import kairos
 from kairos_app.cli import kubeconfig as kubeconfig_command
-from kairos_app.cli import ledger as ledger_command
-from kairos_app.cli import role as role_command
-from kairos_app.cli.leave import join, leave
+from kairos_app.cli.agent.uninstall import uninstall
+from kairos_app.cli.diagnosis import doctor as doctor_command
+from kairos_app.cli.diagnosis import ledger as ledger_command
+from kairos_app.cli.diagnosis import status
+from kairos_app.cli.machines import cluster as cluster_command
+from kairos_app.cli.machines import role as role_command
+from kairos_app.cli.machines.leave import join, leave
 from kairos_app.cli.output import format_columns, printable
-from kairos_app.cli.uninstall import uninstall
+from kairos_app.cli.plugins import plugin_commands
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
@@ -343,8 +345,8 @@ def test_leave_force_says_what_is_lost_and_no_plugin_stops_it(
 
 @pytest.mark.usefixtures("losses")
 def test_a_purge_says_what_is_lost_before_it_asks(agent: ServedNode, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kairos_app.cli.uninstall.DEFAULT_ENDPOINTS", (agent.unix,))
-    monkeypatch.setattr("kairos_app.cli.uninstall._purge", lambda *_: pytest.fail("the answer was no"))
+    monkeypatch.setattr("kairos_app.cli.agent.uninstall.DEFAULT_ENDPOINTS", (agent.unix,))
+    monkeypatch.setattr("kairos_app.cli.agent.uninstall._purge", lambda *_: pytest.fail("the answer was no"))
     result = CliRunner().invoke(uninstall, ["--purge"], input="n\n")
     assert "lost with 12D3KooW" in result.stderr.partition("Remove it?")[0]
     assert "nothing was changed" in str(result.exception)
@@ -353,7 +355,7 @@ def test_a_purge_says_what_is_lost_before_it_asks(agent: ServedNode, monkeypatch
 @pytest.mark.parametrize("options", [(), ("--force",)])
 def test_leave_asks_on_a_terminal_unless_yes_is_given(agent: ServedNode, monkeypatch, options) -> None:
     terminal = SimpleNamespace(isatty=lambda: True)
-    monkeypatch.setattr("kairos_app.cli.removal_checks.sys", SimpleNamespace(stdin=terminal, stderr=terminal))
+    monkeypatch.setattr("kairos_app.cli.machines.removal_checks.sys", SimpleNamespace(stdin=terminal, stderr=terminal))
     words = [*options, "--no-wait", "--api", agent.unix]
     assert "nothing was changed" in str(CliRunner().invoke(leave, words, input="n\n").exception)
     assert agent.control.left == []

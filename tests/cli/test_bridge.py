@@ -12,8 +12,8 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_app.cli import bridge as module
-from kairos_app.cli import local_agent, other_bridges
-from kairos_app.cli.run_node import Listening
+from kairos_app.cli.agent.run_node import Listening
+from kairos_app.cli.bridges import local_agent, other_bridges
 from kairos_core.config import Config
 from kairos_core.crypto.token import format_token, new_token, parse_token
 from kairos_core.errors import ConfigError

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_app.cli.bridge_files import files_directory
+from kairos_app.cli.bridges.bridge_files import files_directory
 from kairos_sdk.blobs.store import Blob, BlobStore
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kairos_app.cli.config import config
+from kairos_app.cli.configuration.config import config
 from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[5]))

@@ -7,7 +7,8 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from kairos_app.cli import kairos, plugin_commands
+from kairos_app.cli import kairos
+from kairos_app.cli.plugins import plugin_commands
 
 HEALTHY = {"check": "disk", "verdict": "ok", "message": "has room", "remedy": ""}
 HOSTILE = {"check": "disk", "verdict": "wrong", "message": "\x1b[2Jfull\nnode-3: ok", "remedy": "free some"}

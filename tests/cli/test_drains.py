@@ -8,7 +8,9 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.api.client import Contact
-from kairos_app.cli import drains, kubeconfig, leave, node, plugin_commands, role
+from kairos_app.cli import kubeconfig
+from kairos_app.cli.machines import drains, leave, node, role
+from kairos_app.cli.plugins import plugin_commands
 from tests.kubernetes.fake_cluster import fake_cluster, pod, template
 
 COMMANDS = pytest.mark.parametrize(

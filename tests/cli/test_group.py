@@ -17,10 +17,16 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import CliRunner, Result
 
-from kairos_app.cli import kairos, plugin_commands
+from kairos_app.cli import kairos
+from kairos_app.cli.about.manual import manuals
 from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
-from kairos_app.cli.manual import manuals
-from kairos_app.cli.plugin_commands import find_plugin_command, forget_commands, may_offer_commands, parse_declaration
+from kairos_app.cli.plugins import plugin_commands
+from kairos_app.cli.plugins.plugin_commands import (
+    find_plugin_command,
+    forget_commands,
+    may_offer_commands,
+    parse_declaration,
+)
 from kairos_app.install.versions import MAN_PAGE
 from kairos_core.errors import ConfigError
 
@@ -159,7 +165,7 @@ def test_an_error_is_one_line_on_stderr_and_exit_code_1(monkeypatch: pytest.Monk
     def broken() -> None:
         raise ConfigError("p2p.role is 'king'. Set it to master or worker.")
 
-    monkeypatch.setattr("kairos_app.cli.version.version", broken)
+    monkeypatch.setattr("kairos_app.cli.about.version.version", broken)
     result = run("version")
     assert (result.exit_code, result.stdout) == (1, "")
     assert result.stderr == "Error: p2p.role is 'king'. Set it to master or worker.\n"

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_app.cli import kairos
-from kairos_app.cli.uninstall import _stop_without_kairos
+from kairos_app.cli.agent.uninstall import _stop_without_kairos
 from kairos_app.install.definition import read_record
 from kairos_core.crypto.token import format_token, new_token
 

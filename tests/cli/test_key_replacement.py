@@ -6,9 +6,9 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import operator_key
-from kairos_app.cli.operator import operator
+from kairos_app.cli.configuration.renew_config import config_for_rebuild, config_with_operator
 from kairos_app.cli.operator_key import format_phrase, preferred_keys, read_operator_keys, successor_of
-from kairos_app.cli.renew_config import config_for_rebuild, config_with_operator
+from kairos_app.cli.security.operator import operator
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_core import ConfigError, Identity, PeerId, load_yaml
 from kairos_testing.agents import Network

@@ -3,7 +3,7 @@
 import io
 import logging
 
-from kairos_app.cli.log_format import OneLineFormatter
+from kairos_app.cli.agent.log_format import OneLineFormatter
 
 FORGED = "a\nE the cluster is lost\r\x1b[2J\u2028\udcff"
 

@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import kairos
-from kairos_app.cli.log_format import OneLineFormatter
+from kairos_app.cli.agent.log_format import OneLineFormatter
 from kairos_core.crypto.token import format_token
 from kairos_testing.transports import token_for_test
 

@@ -14,7 +14,7 @@ from unittest.mock import patch
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_app.cli.plan import plan
+from kairos_app.cli.configuration.plan import plan
 from kairos_core import Attachment
 from kairos_core.crypto.token import format_token, new_token
 from kairos_sdk.engine.memory_reserve import MemoryReserve

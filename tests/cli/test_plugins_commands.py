@@ -20,8 +20,8 @@ from click.testing import CliRunner, Result
 
 import kairos_core
 from kairos_app.cli import kairos
-from kairos_app.cli.plugins import KINDS
-from kairos_app.cli.scaffold import PATTERNS
+from kairos_app.cli.plugins.commands import KINDS
+from kairos_app.cli.plugins.scaffold import PATTERNS
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.api.client import NotFoundError
-from kairos_app.cli import revoke
-from kairos_app.cli.revoke import _announcement, _find
+from kairos_app.cli.security import revoke
+from kairos_app.cli.security.revoke import _announcement, _find
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kairos_app.cli.rotate import plan_rotation
+from kairos_app.cli.security.rotate import plan_rotation
 from kairos_core import ControlError, Identity
 
 

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from kairos_app.cli.run_node import _make_node
+from kairos_app.cli.agent.run_node import _make_node
 from kairos_app.install.trial import Trial
 from kairos_core.config import parse_config
 from kairos_core.registry.registry import load_plugins

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from kairos_app.cli import kairos
-from kairos_app.cli.validate import schema, validate
+from kairos_app.cli.configuration.validate import schema, validate
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.registry import registry
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from kairos_app.kubeconfig.api_servers import api_addresses, balancer_port, needs_balancer, ranked_servers
 from kairos_core import Address, PeerId
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import ApiServer, Report, View
 
 A, B, C, WORKER = (PeerId(bytes([number]) * 32) for number in range(1, 5))

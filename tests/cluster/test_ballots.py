@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster import voter_recovery
-from kairos_core.cluster.paxos import Ballot, Ballots, Decision, VoterRegister
+from kairos_core.cluster.election import voter_recovery
+from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, VoterRegister
 from kairos_core.model import PeerId
 
 PEERS = [PeerId(bytes([n]) * 32) for n in range(1, 8)]

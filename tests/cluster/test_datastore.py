@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from kairos_core.cluster.datastore import is_external
-from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.election.paxos import Continuation, Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.model import PeerId
 

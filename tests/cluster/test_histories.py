@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster.histories import MAX_CLUSTERS, Histories, Position, SignedGeneration
-from kairos_core.cluster.ordered_state import confirming_order, replacing_order
-from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.election.paxos import Continuation, Decision
+from kairos_core.cluster.generations.histories import MAX_CLUSTERS, Histories, Position, SignedGeneration
+from kairos_core.cluster.generations.ordered_state import confirming_order, replacing_order
 from kairos_core.cluster.view import OrderedState, View
 from kairos_core.model import PeerId
 

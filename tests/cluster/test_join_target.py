@@ -6,8 +6,8 @@ import pytest
 
 from kairos_core import EngineState, EngineStatus, Join, PeerId, Role, SecretStr
 from kairos_core.cluster.durable_state import DurableState
-from kairos_core.cluster.join_target import find_join, remembered
-from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.cluster.joining.join_target import find_join, remembered
+from kairos_core.cluster.joining.join_token_versions import JoinToken
 from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.view import View
 from tests.cluster.test_api_servers import DECISION, ELASTIC, WORKER, C, view

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import SecretStr
-from kairos_core.cluster.join_token_versions import JoinToken, newest, own_token
+from kairos_core.cluster.joining.join_token_versions import JoinToken, newest, own_token
 from kairos_core.model import PeerId
 
 A, B, C = (PeerId(bytes([n]) * 32) for n in range(1, 4))

@@ -3,7 +3,7 @@ from ipaddress import IPv4Address, IPv4Network
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster.leases import (
+from kairos_core.cluster.addresses.leases import (
     Claim,
     free_address,
     held_by,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.cluster.node_name import kubernetes_name, own_name
+from kairos_core.cluster.joining.node_name import kubernetes_name, own_name
 from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.model import PeerId
 

@@ -7,10 +7,10 @@ import pytest
 
 from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec, reconcile
 from kairos_core.cluster.durable_state import Leaving
-from kairos_core.cluster.election import Moment, Rules
-from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.paxos import Ballots, Decision
-from kairos_core.cluster.roles import Assignment, assigned, ha_masters
+from kairos_core.cluster.election.paxos import Ballots, Decision
+from kairos_core.cluster.election.rounds import Moment, Rules
+from kairos_core.cluster.masters.roles import Assignment, assigned, ha_masters
+from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import ApiServer, Departure, NodeEntry, RemovalStatus, Report, View
 from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId, Role
 

@@ -8,8 +8,8 @@ from random import Random
 
 import pytest
 
-from kairos_core.cluster import paxos, voter_recovery
-from kairos_core.cluster.paxos import Ballot, Ballots, Decision, Recovery, Round, VoterRegister
+from kairos_core.cluster.election import paxos, voter_recovery
+from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, Round, VoterRegister
 from kairos_core.model import PeerId
 
 Share = Callable[[int], range]

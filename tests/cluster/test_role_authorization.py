@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.cluster.election import SETTLE
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.role_authorization import authorized_view, generation_to_support, is_served, may_set
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import SETTLE
+from kairos_core.cluster.masters.role_authorization import authorized_view, generation_to_support, is_served, may_set
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.model import PeerId, Role
 

@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kairos_app.health.etcd_latency import examine_distance
-from kairos_core.cluster import roles
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.model import PeerId, Role
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from kairos_core.cluster.continuation import CATCH_UP
+from kairos_core.cluster.generations.continuation import CATCH_UP
 from kairos_testing.agents import Network, install_engine, launch
 from tests.cluster.two_sites import KEY, finding, follow_advice, form, meet, separated, until_all_in
 from tests.virtual_runs import run

@@ -5,7 +5,7 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.cluster.paxos import Ballot, Decision, VoterRegister
+from kairos_core.cluster.election.paxos import Ballot, Decision, VoterRegister
 from kairos_core.cluster.view import View
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder, read_view
 from kairos_core.crypto.identity import Identity

@@ -1,6 +1,6 @@
 """The event history that is derived from successive views of the cluster."""
 
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.events import MAX_EVENTS, History
 from kairos_core.health.situation import Situation

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from kairos_app.health.etcd_latency import examine_etcd_size
-from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.election.paxos import Continuation, Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.master_reports import DeletedNodes, MasterReport, examine_cordons
 from kairos_core.health.situation import Situation

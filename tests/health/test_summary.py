@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kairos_app.health.summary import LOOK_AT_CABLE, judge, judge_from_bridge, left_out, machine_states
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from kairos_app.cli.config import config
-from kairos_app.cli.run_node import _enter_network
+from kairos_app.cli.agent.run_node import _enter_network
+from kairos_app.cli.configuration.config import config
 from kairos_app.install import network_files
 from kairos_app.install.network_files import FILES, network_name, with_applied
 from kairos_app.install.trial import Trial
@@ -117,6 +117,6 @@ def test_a_second_agent_does_not_move_the_files_of_the_running_one(state: Path) 
 
 @pytest.mark.parametrize(("documents", "is_shown"), [(HOME, True), (AWAY, False)], ids=["home", "away"])
 def test_kairos_config_shows_only_the_settings_of_the_configured_network(state, monkeypatch, documents, is_shown):
-    monkeypatch.setattr("kairos_app.cli.config.agent_documents", lambda: documents)
+    monkeypatch.setattr("kairos_app.cli.configuration.config.agent_documents", lambda: documents)
     shown = json.loads(CliRunner().invoke(config, ["--state", str(state), "--json"]).stdout)
     assert any(each["value"] == "applied" for each in shown) == is_shown

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from kairos_app.cli.plugin_check import examine
+from kairos_app.cli.plugins.plugin_check import examine
 from kairos_app.install.plugin_changes import PluginState, new_problems
 from tests.registry.test_failures import CRASHING, JOB, NETWORK
 

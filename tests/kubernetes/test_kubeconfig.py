@@ -6,7 +6,7 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_app.cli.exec_entry import load_credential, save_credential
+from kairos_app.cli.kubectl.exec_entry import load_credential, save_credential
 from kairos_app.kubeconfig.rewrite import MAX_KUBECONFIG, rebuild_kubeconfig, rewrite_kubeconfig, server_address
 from kairos_core.errors import ConfigError, EngineError
 

@@ -5,9 +5,9 @@ from secrets import token_bytes
 
 import pytest
 
-from kairos_core.cluster.join_token_versions import JoinToken
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.joining.join_token_versions import JoinToken
+from kairos_core.cluster.joining.secret_distribution import JOIN_TOKEN, SERVER_TOKEN, WORKER_TOKEN
 from kairos_core.cluster.view import NodeEntry, View
 from kairos_core.node.join_tokens import JoinTokens
 from kairos_core.node.sealed_secrets import SealedSecrets

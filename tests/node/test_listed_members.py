@@ -3,8 +3,8 @@
 from dataclasses import replace
 
 from kairos_core import Address, PeerId
-from kairos_core.cluster.election import Candidacy, Moment, Rules, Wait, elect
-from kairos_core.cluster.paxos import Ballots
+from kairos_core.cluster.election.paxos import Ballots
+from kairos_core.cluster.election.rounds import Candidacy, Moment, Rules, Wait, elect
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.node.listed_members import ANSWER_TIMEOUT, SYNC_TIME, ListedMembers
 

@@ -6,7 +6,7 @@ import pytest
 
 from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState, Leaving
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.rounds import Rules
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.gossip.state_machine import Gossip

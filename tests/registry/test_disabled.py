@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from kairos_app.api.app import route_table
 from kairos_app.cli import kairos
-from kairos_app.cli.rootless import unprivileged
+from kairos_app.cli.bridges.rootless import unprivileged
 from kairos_app.doctor.host_checks import examine_host
 from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import PluginError, Severity

@@ -19,7 +19,7 @@ from kairos_app.load_balancer import tcp_proxy as load_balancer
 from kairos_app.load_balancer.failover import Failover, LocalPort
 from kairos_app.load_balancer.tcp_proxy import Streams, connect_first
 from kairos_core import Address, PeerId
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import ApiServer, View
 
 A, B, WORKER = (PeerId(bytes([number]) * 32) for number in range(1, 4))

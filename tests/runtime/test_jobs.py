@@ -10,7 +10,7 @@ import pytest
 from kairos_app.api.metrics import scrape
 from kairos_app.api.schema import status_document
 from kairos_app.builtin.dashboard.overview import overview
-from kairos_app.cli.status_text import format_verbose_status
+from kairos_app.cli.diagnosis.status_text import format_verbose_status
 from kairos_app.control.agent_control import AgentControl
 from kairos_core import Job, JobHost, Metric, NetworkError, ProtocolError, seal_for, unseal
 from kairos_core.agent.agent import Node

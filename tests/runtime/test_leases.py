@@ -8,7 +8,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from kairos_core.cluster import leases as addresses
+from kairos_core.cluster.addresses import leases as addresses
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.errors import AddressTakenError, NetworkError
 from kairos_core.gossip.wire import Life

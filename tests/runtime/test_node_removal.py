@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import MAX_SENTENCE, RemovalStatus
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes import node_pods

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 from kairos_core import ClusterObjects, EngineError, EngineState, EngineStatus, PeerId, Role, SecretStr
-from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.node_sync import CONTROL_PLANE, Machines, Node, Record, decide, is_in_step
-from kairos_core.cluster.paxos import Continuation, Decision
+from kairos_core.cluster.election.paxos import Continuation, Decision
+from kairos_core.cluster.removal.node_removal import NodeRemoval
+from kairos_core.cluster.removal.node_sync import CONTROL_PLANE, Machines, Node, Record, decide, is_in_step
 from kairos_core.cluster.view import Departure, NodeEntry, OrderedState, RemovalStatus, Replacement, Report, View
 from kairos_core.crypto.identity import Identity
 from kairos_core.kubernetes import node_pods

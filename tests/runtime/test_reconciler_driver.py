@@ -6,10 +6,10 @@ from random import Random
 import pytest
 
 from kairos_core import SecretStr
-from kairos_core.cluster import election
 from kairos_core.cluster.controller import DurableState, Spec
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.join_token_versions import JoinToken
+from kairos_core.cluster.election import rounds as election
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.joining.join_token_versions import JoinToken
 from kairos_core.errors import StoreError
 from kairos_core.ledger.buckets import CLUSTERS, PREPARES, PROPOSALS, REGISTERS, REPORTS
 from kairos_core.model import Attachment

@@ -4,8 +4,8 @@ from ipaddress import IPv4Address, IPv4Network
 
 import pytest
 
-from kairos_core.cluster import leases
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.addresses import leases
+from kairos_core.cluster.election.rounds import Rules
 from kairos_core.ledger.buckets import LEASES
 from kairos_core.ledger.entry import LEASE
 from kairos_testing.simulator import World

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.rounds import Rules
 from kairos_testing.simulator import World
 
 pytestmark = pytest.mark.simulation

@@ -10,24 +10,18 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_core.cluster import (
-    continuation,
-    controller,
-    election,
-    fencing,
-    histories,
-    node_removal,
-    paxos,
-    role_authorization,
-    roles,
-    secret_distribution,
-    view_builder,
-)
+from kairos_core.cluster import controller, view_builder
 from kairos_core.cluster.controller import Actions, DurableState
-from kairos_core.cluster.election import Candidacy, Election, Moment, Rules
-from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.paxos import Ballots, Decision, Round, VoterRegister
-from kairos_core.cluster.peer_filter import PeerFilter
+from kairos_core.cluster.election import paxos
+from kairos_core.cluster.election import rounds as election
+from kairos_core.cluster.election.paxos import Ballots, Decision, Round, VoterRegister
+from kairos_core.cluster.election.rounds import Candidacy, Election, Moment, Rules
+from kairos_core.cluster.generations import continuation, fencing, histories
+from kairos_core.cluster.joining import secret_distribution
+from kairos_core.cluster.masters import role_authorization, roles
+from kairos_core.cluster.removal import node_removal
+from kairos_core.cluster.removal.node_removal import NodeRemoval
+from kairos_core.cluster.removal.peer_filter import PeerFilter
 from kairos_core.cluster.view import OrderedState, View
 from kairos_core.gossip.republisher import Republisher
 from kairos_core.ledger import buckets, ledger

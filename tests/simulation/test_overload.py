@@ -2,8 +2,8 @@
 
 import pytest
 
-from kairos_core.cluster import election
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election import rounds as election
+from kairos_core.cluster.election.rounds import Rules
 from kairos_core.gossip import failure_detector
 from kairos_core.ledger.buckets import REPORTS
 from kairos_testing.simulator.network import Conditions

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.rounds import Rules
 from kairos_testing.simulator.absent import DAY, advance_clocks
 from kairos_testing.simulator.scenario import AGREE
 from kairos_testing.simulator.scenarios import SCENARIOS, big_network

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from kairos_core.cluster.non_members import NonMembers
-from kairos_core.cluster.peer_filter import PeerFilter
+from kairos_core.cluster.removal.non_members import NonMembers
+from kairos_core.cluster.removal.peer_filter import PeerFilter
 from kairos_core.crypto.identity import Identity, recipient_key_of
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, format_token, new_token, parse_token

@@ -11,7 +11,7 @@ from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH
 from kairos_apps.report_requests import read_reports
 
 from kairos_core import ClusterInfo, Member, PeerId, Severity
-from kairos_core.cluster.node_sync import Record
+from kairos_core.cluster.removal.node_sync import Record
 from kairos_core.interfaces.job import Activity, ActivityState, Job
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.kubernetes.node_records import NodeRecords

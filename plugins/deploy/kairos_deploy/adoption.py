@@ -15,7 +15,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.plugin_commands import plugin_command_names
+from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import confirm
 from kairos_core import KairosError
 from kairos_deploy.adoption_plan import Survey, describe_plan, find_conflicts, in_order, role_of

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.plugin_commands import plugin_command_names
+from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge

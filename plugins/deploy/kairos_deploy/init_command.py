@@ -16,7 +16,7 @@ import click
 
 from kairos_app.api.clusters import remember_cluster, selected_name
 from kairos_app.cli.output import print_or_save
-from kairos_app.cli.plugin_commands import fetch_cluster_file
+from kairos_app.cli.plugins.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import shell_program
 from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP

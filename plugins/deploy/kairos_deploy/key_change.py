@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.renew_config import config_with_operator
+from kairos_app.cli.configuration.renew_config import config_with_operator
 from kairos_core import PeerId
 from kairos_deploy.config_file import default_path
 from kairos_deploy.deployed_files import DeployedFiles

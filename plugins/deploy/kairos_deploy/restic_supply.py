@@ -11,7 +11,7 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.plugin_commands import plugin_command_names
+from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_deploy.archives import sha256_of
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.facts import Facts

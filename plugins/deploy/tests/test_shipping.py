@@ -19,8 +19,8 @@ from kairos_deploy.builder.archive import _distributions
 from kairos_deploy.builder.runtime import SITE
 from kairos_deploy.shipping.plugins import add_plugins
 
-from kairos_app.cli.manual import manuals
-from kairos_app.cli.plugin_commands import forget_commands, plugin_command_names
+from kairos_app.cli.about.manual import manuals
+from kairos_app.cli.plugins.plugin_commands import forget_commands, plugin_command_names
 from kairos_app.install.added_plugins import find_plugins
 from kairos_app.install.tarball import pack
 from kairos_core import PluginError, __version__

@@ -19,7 +19,7 @@ from kairos_images.cli.loss_handler import ImagesLossHandler
 from kairos_images.settings import prefix as images_of
 from kairos_volumes.orders import key as volume_key
 
-from kairos_app.cli.renew_config import config_for_rebuild
+from kairos_app.cli.configuration.renew_config import config_for_rebuild
 from kairos_app.cli.signing import Order, Signer
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_core import Identity, KairosError, load_yaml

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.paxos import Decision
-from kairos_core.cluster.roles import assigner
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.masters.roles import assigner
 from kairos_core.model import Role
 from kairos_testing.simulator.invariants import Violation
 from kairos_testing.simulator.node import SimulatedNode

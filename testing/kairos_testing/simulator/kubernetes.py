@@ -9,9 +9,9 @@ from typing import Any, Protocol
 
 from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.durable_state import DurableState
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.local_state import Restore
-from kairos_core.cluster.node_removal import NodeRemoval
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import RemovalStatus
 from kairos_core.model import EngineState, EngineStatus, NodePlan
 from kairos_core.node.ready import Ready

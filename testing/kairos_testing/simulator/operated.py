@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from kairos_core.cluster.continuation import Change, draft
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.fencing import SAME_TIME, is_undecided
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.generations.continuation import Change, draft
+from kairos_core.cluster.generations.fencing import SAME_TIME, is_undecided
 from kairos_testing.simulator.invariants import Violation, held
 from kairos_testing.simulator.node import SimulatedNode
 from kairos_testing.simulator.scenario import AGREE, boot_eagerly, heal, revive, scenario, split, write

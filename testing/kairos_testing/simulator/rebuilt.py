@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from kairos_core.cluster.continuation import CATCH_UP, Change
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.fencing import rivals
-from kairos_core.cluster.histories import SignedGeneration
-from kairos_core.cluster.ordered_state import confirming_order, draft_generation, replacing_order
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.generations.continuation import CATCH_UP, Change
+from kairos_core.cluster.generations.fencing import rivals
+from kairos_core.cluster.generations.histories import SignedGeneration
+from kairos_core.cluster.generations.ordered_state import confirming_order, draft_generation, replacing_order
 from kairos_core.trust.signed_orders import GENERATION
 from kairos_testing.simulator.governed import GovernedNode, give
 from kairos_testing.simulator.invariants import Violation, held

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from kairos_core.cluster import continuation, roles
-from kairos_core.cluster.continuation import Change
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.leave_requests import LEAVE_REQUEST
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.generations import continuation
+from kairos_core.cluster.generations.continuation import Change
+from kairos_core.cluster.masters import roles
+from kairos_core.cluster.removal.leave_requests import LEAVE_REQUEST
 from kairos_core.ledger.buckets import ROLES
 from kairos_core.trust.signed_orders import ROLE
 from kairos_testing.simulator.governed import GovernedNode, give

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from kairos_core.cluster import continuation, roles
-from kairos_core.cluster.continuation import Change
-from kairos_core.cluster.election import Rules
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.election.rounds import Rules
+from kairos_core.cluster.generations import continuation
+from kairos_core.cluster.generations.continuation import Change
+from kairos_core.cluster.masters import roles
 from kairos_core.errors import ControlError
 from kairos_core.trust.signed_orders import GENERATION
 from kairos_testing.simulator.governed import GovernedNode, give

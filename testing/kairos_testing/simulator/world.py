@@ -20,7 +20,7 @@ from hashlib import blake2b
 from itertools import count
 from random import Random
 
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.rounds import Rules
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import new_token

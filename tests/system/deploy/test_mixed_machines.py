@@ -7,7 +7,7 @@ import secrets
 import pytest
 from kairos_deploy.role_file import ROLE_PATH, WORKER_UNTIL_ELECTION
 
-from kairos_core.cluster.roles import order
+from kairos_core.cluster.masters.roles import order
 from kairos_core.crypto.identity import Identity
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError

@@ -16,7 +16,7 @@ from kairos_app.api.server import Listen, serving
 from kairos_app.control.agent_control import AgentControl
 from kairos_app.control.interface import NodeStatus
 from kairos_core.agent.agent import Node
-from kairos_core.cluster.paxos import Decision
+from kairos_core.cluster.election.paxos import Decision
 from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity
 from kairos_core.gossip.wire import Life

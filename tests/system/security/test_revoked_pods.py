@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from kairos_core.cluster.node_removal import NodeRemoval
+from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import RemovalStatus
 from kairos_core.kubernetes.api_requests import request_server
 from kairos_core.kubernetes.credentials import parse_kubeconfig

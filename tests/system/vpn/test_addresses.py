@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_core.cluster.leases import Claim
+from kairos_core.cluster.addresses.leases import Claim
 from kairos_core.crypto.identity import Identity
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch, until
 from kairos_testing.lab import Lab

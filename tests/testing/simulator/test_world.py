@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core.cluster.election import Rules
+from kairos_core.cluster.election.rounds import Rules
 from kairos_testing.simulator import Conditions, SimulatedNode, Violation, World
 
 RULES = Rules("kairos", quorum=2, nodes_to_start=2, expected=2)

@@ -7,7 +7,7 @@ from importlib.metadata import Distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
 
-from kairos_app.cli.manual import manuals
+from kairos_app.cli.about.manual import manuals
 from kairos_app.install.added_plugins import is_own
 from kairos_app.install.tarball import Tree, pack
 from kairos_core.version import __version__, commit

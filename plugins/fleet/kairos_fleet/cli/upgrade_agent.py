@@ -14,7 +14,7 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
-from kairos_app.cli.plugin_commands import archive_for_upgrade
+from kairos_app.cli.plugins.plugin_commands import archive_for_upgrade
 from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import PeerId, __version__
 from kairos_fleet.agent.action import ADVICE

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from kairos_app.cli.configuration.renew_config import config_with_operator
 from kairos_app.cli.operator_key import parse_phrase
-from kairos_app.cli.renew_config import config_with_operator
 from kairos_core import Identity, PeerId
 from kairos_testing.agents import CONFIG
 from kairos_testing.fleets import KEY_FILE

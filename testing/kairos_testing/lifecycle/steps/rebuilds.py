@@ -32,7 +32,7 @@ _IF_LOST = re.compile("If that machine is lost: kairos (volume restore .* --from
 
 _INIT_FROM = """
 import sys
-from kairos_app.cli.plugin_commands import find_plugin_command
+from kairos_app.cli.plugins.plugin_commands import find_plugin_command
 print(find_plugin_command("init.from").create().main(sys.argv[1:], standalone_mode=False))
 """
 """The part of `kairos init --from` that makes the file. Simulated machines lack the plugin with the rest."""

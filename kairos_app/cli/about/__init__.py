@@ -1,0 +1,1 @@
+"""The commands that describe Kairos itself: its help, manuals and version."""

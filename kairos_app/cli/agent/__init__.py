@@ -1,0 +1,1 @@
+"""The commands that run the agent on this machine, and install or remove its service."""

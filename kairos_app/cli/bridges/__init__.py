@@ -1,0 +1,1 @@
+"""The parts of `kairos bridge`, and of other commands that join the network without root."""

@@ -1,0 +1,1 @@
+"""The commands that show the state of the cluster, and find its problems."""

@@ -1,0 +1,1 @@
+"""Gives kubectl its credentials."""

@@ -1,0 +1,1 @@
+"""Finds the commands of plugins, and lists, installs, removes and creates plugins."""

@@ -1,0 +1,1 @@
+"""The commands for the operator key, the network's secret and stolen machines."""

@@ -1,0 +1,1 @@
+"""Gives each node its address in the VPN. No I/O."""

@@ -1,0 +1,1 @@
+"""Elects the first master of a new cluster. No I/O."""
