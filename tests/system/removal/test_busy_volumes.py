@@ -21,6 +21,8 @@ pytestmark = [
 NAS = "/var/lib/nas"
 PHOTOS = ["1.jpg", "2.jpg", "3.jpg"]
 DATA = ("/var/lib/kubelet", "/var/lib/rancher/k3s", "/var/lib/k0s", "/etc/kubernetes", "/var/lib/etcd")
+OWNERS_IMAGES = "/var/lib/rancher/k3s/agent/images"
+"""The lab puts its images there, as an owner does, and a removal keeps them."""
 
 
 def gallery():
@@ -51,7 +53,8 @@ async def use_volume(machine):
 
 async def require_erased(machine):
     left = [*machine.path("/var/lib/kairos").glob("engine_*/state.json")]
-    left = left or [path for name in DATA for path in machine.path(name).rglob("*") if path.is_file()]
+    files = [path for name in DATA for path in machine.path(name).rglob("*") if path.is_file()]
+    left = left or [path for path in files if path.parent != machine.path(OWNERS_IMAGES)]
     if left:
         raise LabError(f"{machine.name} still has {left[:5]}")
 
