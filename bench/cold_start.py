@@ -43,7 +43,7 @@ async def measure(rounds: int) -> list[list[float]]:
         agents = await launch([node], network, **settings)
         await laptop.add_cluster("kairos", network, network.cloud_config(**settings))
         await until(agents, lambda seen: seen[0]["phase"] == "ready", 300, "Kubernetes")
-        await laptop.sh("kairos get-kubeconfig --merge --wait 60 && kairos get-kubeconfig >printed")
+        await laptop.sh("kairos get-kubeconfig --merge --timeout 60 && kairos get-kubeconfig >printed")
         results = []
         for _ in range(rounds):
             await laptop.reboot()

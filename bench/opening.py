@@ -28,7 +28,7 @@ PAGE = "Welcome"
 TIMED = """
 rm -f link; mkfifo link
 date +%s.%N
-kairos open shop --no-open --wait 5m >link &
+kairos open shop --no-open --timeout 5m >link &
 read url <link
 date +%s.%N
 curl -sSf "$url"

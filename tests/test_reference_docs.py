@@ -72,7 +72,6 @@ def test_each_subcommand_and_option_is_in_the_section_of_its_command() -> None:
     missing = []
     for name, command in _commands():
         listed = " ".join(re.findall(r"^- `(.+?)`", sections[name], flags=re.MULTILINE))
-        listed = listed.replace("--timeout", "--timeout --wait")  # the section "Waiting" explains the older name
         for parameter in command.params:
             if isinstance(parameter, click.Option) and not parameter.hidden:
                 missing += [f"{name} {flag}" for flag in parameter.opts if flag not in re.findall(r"[\w-]+", listed)]

@@ -68,7 +68,7 @@ async def start_in_vpn(machine: Machine, config: str, root: str) -> Client:
 
 async def start_with_proxy(laptop: Laptop, root: str) -> Client:
     """Run `kairos open` without root. Its proxy resolves the name."""
-    opening = await laptop.start("kairos open shop --no-open --wait 5m")
+    opening = await laptop.start("kairos open shop --no-open --timeout 5m")
 
     async def find_port() -> int:
         for line in opening.log.read_text().splitlines():

@@ -14,11 +14,6 @@ def parse_duration(text: str) -> float:
     with suppress(ValueError):
         if (seconds := float(text)) >= 0:  # including `inf`
             return seconds
-    if not has_time_unit(text):
+    if not re.fullmatch(f"(?:{_PART}){{1,4}}", text):
         raise ValueError(f"{text!r} is not a valid duration (examples: 30s, 5m, 1h30m, 7d)")
     return sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_PART, text))
-
-
-def has_time_unit(text: str) -> bool:
-    """Return True for a duration such as `5m` or `1h30m`, and False for a number alone or any other text."""
-    return re.fullmatch(f"(?:{_PART}){{1,4}}", text) is not None

@@ -27,7 +27,7 @@ Model: TypeAlias = "type[Settings] | type[BaseModel]"
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
 _COMMAND_NAME = re.compile(
-    rf"(cluster\.|before-loss\.|after-loss\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user|init\.from"
+    rf"(cluster\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user|init\.from"
     r"|build-archive\.for-upgrade|deploy\.operator-key"
 )
 _JOB_NAME = re.compile(rf"{_NAME.pattern}|p2p\.vpn\.firewall")

@@ -220,7 +220,7 @@ def test_a_revocation_that_times_out_reports_whether_anything_was_revoked(
 ) -> None:
     issue(agent, "sam")
     lose_answers(monkeypatch, method, 1)
-    assert f"{outcome}. Run again: kairos access" in run(agent, "access", "revoke", "sam", "--wait=0", code=1).stderr
+    assert f"{outcome}. Run again: kairos access" in run(agent, "access", "revoke", "sam", "--timeout=0", code=1).stderr
 
 
 @pytest.mark.parametrize("is_clock_wrong", [False, True])

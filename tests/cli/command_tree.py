@@ -12,7 +12,6 @@ from pathlib import Path
 import click
 
 from kairos_app.cli import kairos
-from kairos_app.cli.plugins import plugin_commands
 
 
 def walk(command=kairos, parent=None, name="kairos"):
@@ -55,6 +54,8 @@ def entry_points_of(source):
 
 
 if __name__ == "__main__":
+    from kairos_app.cli import plugin_commands  # where the release has it
+
     source = Path(sys.argv[1])
     assert Path(plugin_commands.__file__).is_relative_to(source)
     plugin_commands._installed = lambda: EntryPoints(entry_points_of(source))

@@ -29,6 +29,7 @@ from kairos_app.cli.plugins import plugin_commands
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.loss import Loss, LossHandler
 from kairos_core.model import Finding, Role, Severity
 from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode, served_node
@@ -315,21 +316,16 @@ def test_leave_force_asks_the_agent_to_leave_immediately(agent: ServedNode, monk
 def losses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two plugins, of which the first one fails."""
 
-    @click.command()
-    def fail(**_: object) -> None:
-        raise ControlError("it is broken")
+    class Broken(LossHandler):
+        def plan(self, loss: Loss) -> None:
+            raise ControlError("it is broken")
 
-    @click.command()
-    def name_loss(api: str, peer: str, dry_run: bool, wait: float) -> None:
-        click.echo(f"lost with {peer[:8]}: {dry_run=}, {wait=}")
+    class Naming(LossHandler):
+        def plan(self, loss: Loss) -> None:
+            click.echo(f"lost with {loss.peer[:8]}: {loss.will_save=}")
 
-    offers = {
-        "before-loss.images": SimpleNamespace(create=lambda: fail),
-        "before-loss.volumes": SimpleNamespace(create=lambda: name_loss),
-    }
-    monkeypatch.setattr(plugin_commands, "find_plugin_command", offers.get)
-    monkeypatch.setattr(plugin_commands, "undeclared_commands", lambda: offers)
-    monkeypatch.setattr(plugin_commands, "loss_handler_offers", dict)
+    offers = {"images": SimpleNamespace(create=Broken), "volumes": SimpleNamespace(create=Naming)}
+    monkeypatch.setattr(plugin_commands, "loss_handler_offers", lambda: offers)
 
 
 @pytest.mark.usefixtures("losses")
@@ -339,7 +335,7 @@ def test_leave_force_says_what_is_lost_and_no_plugin_stops_it(
     _exit_after_leaving(agent, monkeypatch)
     result = _run(agent, leave, "--force", "--json")
     assert "the plugin images cannot say what is lost: it is broken" in result.stderr
-    assert "lost with 12D3KooW: dry_run=True, wait=0" in result.stderr
+    assert "lost with 12D3KooW: loss.will_save=False" in result.stderr
     assert agent.control.left == [True]
 
 

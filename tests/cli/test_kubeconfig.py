@@ -117,7 +117,7 @@ def test_the_wait_option_shows_progress_until_the_kubeconfig_exists(
     agent.control.config = None
     monkeypatch.setattr("kairos_app.cli.progress.QUIET_TIME", 0)
     monkeypatch.setattr(Progress, "pause", lambda _: setattr(agent.control, "config", KUBECONFIG))
-    result = get(agent, "--wait", "5m")
+    result = get(agent, "--timeout", "5m")
     assert (result.stdout, result.stderr.startswith("Waiting for the kubeconfig: ")) == (KUBECONFIG, True)
 
 
@@ -129,7 +129,7 @@ def test_a_bridge_that_has_just_reached_the_cluster_waits_for_the_masters_answer
 
 def test_the_wait_option_fails_with_the_reason_when_the_time_is_over(agent: ServedNode) -> None:
     agent.control.config = None
-    assert isinstance(get(agent, "--wait", "0.1s").exception, NotFoundError)
+    assert isinstance(get(agent, "--timeout", "0.1s").exception, NotFoundError)
 
 
 def test_a_merge_keeps_the_previous_file_whatever_its_size_and_encoding(agent: ServedNode, tmp_path: Path) -> None:

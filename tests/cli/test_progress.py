@@ -7,14 +7,14 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.cli import progress
-from kairos_app.cli.progress import Progress, Reminder, confirm, parse_duration, wait_option, yes_option
+from kairos_app.cli.progress import Progress, Reminder, confirm, parse_duration, timeout_option, yes_option
 from kairos_core import ControlError
 
 
 @click.command()
-@wait_option("5m")
-def print_wait(wait: float) -> None:
-    click.echo(wait)
+@timeout_option("5m", "How long to wait.")
+def print_timeout(timeout: float) -> None:
+    click.echo(timeout)
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("0", 0), ("1.5", 1.5), ("90s", 90), ("1h30m", 5400), ("2d", 172800)])
@@ -23,19 +23,19 @@ def test_a_duration_is_converted_to_seconds(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", [".5", "1e3", "inf"])
-def test_a_duration_may_be_any_number_of_seconds_as_in_earlier_releases(text: str) -> None:
+def test_a_duration_may_be_any_number_of_seconds(text: str) -> None:
     assert parse_duration(text) == float(text)
 
 
 @pytest.mark.parametrize("text", ["", "-1", "nan", "5x", "m", "5 m"])
-def test_the_wait_option_rejects_an_invalid_duration_with_examples(text: str) -> None:
-    result = CliRunner().invoke(print_wait, ["--wait", text])
+def test_the_timeout_option_rejects_an_invalid_duration_with_examples(text: str) -> None:
+    result = CliRunner().invoke(print_timeout, ["--timeout", text])
     assert result.exit_code == 2
     assert "is not a valid duration (examples: 30s" in result.stderr
 
 
-def test_the_wait_option_passes_its_default_in_seconds() -> None:
-    assert CliRunner().invoke(print_wait).stdout == "300.0\n"
+def test_the_timeout_option_passes_its_default_in_seconds() -> None:
+    assert CliRunner().invoke(print_timeout).stdout == "300.0\n"
 
 
 def test_short_waits_in_a_row_get_a_reminder(monkeypatch) -> None:

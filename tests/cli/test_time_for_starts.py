@@ -14,7 +14,7 @@ def wait(timeout):
     click.echo(time_for_starts())
 
 
-@pytest.mark.parametrize(("words", "extra"), [([], 2 * READY_TIMEOUT), (["--timeout", "10m"], 0), (["--wait=5"], 0)])
+@pytest.mark.parametrize(("words", "extra"), [([], 2 * READY_TIMEOUT), (["--timeout", "10m"], 0)])
 def test_only_a_default_limit_is_extended(words, extra):
     assert float(CliRunner().invoke(wait, words).output) == extra
 

@@ -68,7 +68,7 @@ async def broken_applications(lab):
     for name in ("shop.example.org", "http://pr1.preview.example.org/cart"):
         opened = await attempt("open", name, "--no-open")
         assert (opened.code, name in opened.text, "status 502" in opened.text) == (0, True, True), opened.text
-    assert "CrashLoopBackOff" in (await attempt("open", "blog.example.org", "--no-open", "--wait=1s")).text
+    assert "CrashLoopBackOff" in (await attempt("open", "blog.example.org", "--no-open", "--timeout=1s")).text
     assert (await attempt("open", "https://other.example.org", "--no-open")).code == 2
 
     controller.answer(200)

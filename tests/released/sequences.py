@@ -71,7 +71,7 @@ async def _publish(script):
 
 async def _change_settings(script):
     script.file("change.yaml").write_text("k3s-agent: {args: [--node-label=shelf=top]}")
-    await script.run("kairos apply change.yaml --role worker", "--yes", "--wait")
+    await script.run("kairos apply change.yaml --role worker", "--yes")
     await script.read("kairos rollout status")
     assert "k3s-agent.args" in await script.run("kairos apply", "--yes")
     await script.run("kairos rollout undo", "--yes")
@@ -98,7 +98,7 @@ async def _use_a_volume(script):
     assert [each.read_text() for each in data.parents[1].glob("db.replaced-*/file")] == ["a mistake"]
 
     data.write_text("tuesday")
-    await script.run("kairos volume move shop/db edge-2", "--yes", "--wait", "5m")
+    await script.run("kairos volume move shop/db edge-2", "--yes", "--timeout", "5m")
     assert script.data("node-2").read_text() == "tuesday"
     await script.run("kairos volume forget shop/db --older-than 48h", "--yes", code=1)  # none is that old
     await script.run("kairos volume disable")

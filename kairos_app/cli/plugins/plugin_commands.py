@@ -27,7 +27,6 @@ from kairos_core.errors import PluginError
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from kairos_core.interfaces.loss import LossHandler
     from kairos_core.registry.providers import Provider
 
 __all__ = [
@@ -95,21 +94,6 @@ def loss_handler_offers() -> dict[str, Provider]:
     from kairos_core.registry.registry import load_plugins
 
     return load_plugins(found=_installed().select(group="kairos.plugins")).offers("loss_handler")
-
-
-def loss_handler_names() -> list[str]:
-    """Return the sorted names of all loss handlers, including those that a plugin has as commands."""
-    return sorted({*loss_handler_offers(), *plugin_command_names("before-loss"), *plugin_command_names("after-loss")})
-
-
-def create_loss_handler(name: str) -> LossHandler:
-    """Return the loss handler with this name. Raises KairosError."""
-    from kairos_app.cli.loss_commands import LossCommands
-
-    if offer := loss_handler_offers().get(name):
-        handler: LossHandler = offer.create()
-        return handler
-    return LossCommands(find_plugin_command(f"before-loss.{name}"), find_plugin_command(f"after-loss.{name}"))
 
 
 def fetch_cluster_file(  # noqa: PLR0913 - the options of the command

@@ -127,7 +127,7 @@ def test_a_missing_application_is_reported_with_the_command_that_adds_it(tmp_pat
         run = partial(CliRunner().invoke, opening.open_application)
         assert "There are no applications" in run(["--api", node.unix]).stdout
         assert json.loads(run(["--json", "--api", node.unix]).stdout) == []
-        error = str(run(["Shop.kairos", "--wait=0", "--api", node.unix]).exception)
+        error = str(run(["Shop.kairos", "--timeout=0", "--api", node.unix]).exception)
     assert "no Ingress has the host shop.kairos. To add one: kubectl create ingress shop" in error
 
 

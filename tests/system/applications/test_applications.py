@@ -22,7 +22,7 @@ from tests.system.vpn.test_wireguard_guests import join
 pytestmark = pytest.mark.system
 
 URL, PAGE = "https://shop.kairos", "Welcome to the shop"
-OPEN = ("open", "shop", "--yes", "--no-open", "--wait", "5m")
+OPEN = ("open", "shop", "--yes", "--no-open", "--timeout", "5m")
 CURL = ("curl", "-sSf", "--noproxy", "*", "--max-time", "20")
 
 PUBLIC = "3ffe:1::1"

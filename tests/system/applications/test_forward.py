@@ -54,7 +54,7 @@ async def test_a_rootless_port_forward_survives_a_closed_port_or_power_cut_on_it
     agents, token = await launch([node], network, role="none"), {"KAIROS_TOKEN": network.token}
     await until(agents, lambda seen: seen[0]["me"]["address"], 90, "a VPN")
     command = (*AS_NOBODY, sys.base_prefix, "kairos", "forward", "--dht=false")
-    forward = await laptop.start(*command, "node:5432", "--wait=0", env=token)
+    forward = await laptop.start(*command, "node:5432", "--timeout=0", env=token)
     await says(forward, "Forwarding 127.0.0.1:5432 to node:5432")
     assert "Uid:\t65534" in Path(f"/proc/{await forward.pid()}/status").read_text()
     unknown = await laptop.run(*command, "nod:5433", env=token, check=False, timeout=90)
@@ -121,7 +121,7 @@ async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_sta
     await launch([node], network, role="none")
     server = await node.start(sys.executable, "-c", SERVER, "")
     command = ("kairos", "forward", "--dht=false", "--state=/run/state", "node:5432")
-    forward = await laptop.start(*command, "--wait=0", env=environment)
+    forward = await laptop.start(*command, "--timeout=0", env=environment)
     await says(forward, "Forwarding")
     await says(server, "listening")
     idle = await laptop.start(sys.executable, "-c", IDLE_CLIENT)
@@ -133,7 +133,7 @@ async def test_a_forwarded_connection_survives_secret_rotation_if_its_client_sta
     await node.run("kairos", "rotate", "--yes", "--without", "forward-laptop", env=environment, timeout=90)
     await says(idle, "ConnectionResetError")
     await forward.kill(signal.SIGTERM)
-    again = await laptop.run(*command, "--wait=10", env=environment, check=False, timeout=90)
+    again = await laptop.run(*command, "--timeout=10", env=environment, check=False, timeout=90)
     assert "this token is not enough" in again.stderr
 
 

@@ -23,7 +23,7 @@ SQUAT = "import socket, time; s = socket.create_server(('127.0.0.1', 376)); time
 
 async def push(fleet: LabFleet, name: str, *layers: dict, code: int = 0, **options) -> str:
     fleet.laptop.machine.path("/run/image.tar").write_bytes(oci_archive(name, layers, **options))
-    return await fleet.kairos("image", "push", "/run/image.tar", "--wait=90s", code=code)
+    return await fleet.kairos("image", "push", "/run/image.tar", "--timeout=90s", code=code)
 
 
 def digest_in(output: str) -> str:

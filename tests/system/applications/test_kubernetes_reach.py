@@ -138,7 +138,7 @@ async def check_exposing_pod(cluster, _addresses):
     await kubectl.apply(secret, deployment)
 
     await visitor.start(
-        *AS_NOBODY, "kairos", "forward", "shop:80", "--listen=8000", "--wait=0", *joining, log="forward"
+        *AS_NOBODY, "kairos", "forward", "shop:80", "--listen=8000", "--timeout=0", *joining, log="forward"
     )
     try:
         await page_from(visitor, "127.0.0.1:8000")
@@ -171,7 +171,7 @@ async def check_pod_and_node_failures(cluster, addresses):
         "ports": [{"name": "http", "port": 81, "targetPort": 80}],
     }
     await cluster.kubectl.apply({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "back"}, "spec": spec})
-    forward = ("kairos", "forward", "svc/back:81", "-n", "default", "--listen=8000", "--wait=5m")
+    forward = ("kairos", "forward", "svc/back:81", "-n", "default", "--listen=8000", "--timeout=5m")
     await guest.start(*AS_NOBODY, *forward, env=session, log="forward")
     first, second = workers
     await select(first)
@@ -203,7 +203,7 @@ async def test_a_forward_follows_the_pods_while_kubernetes_is_stopped_on_any_one
             await eventually(lambda: select(master), TIMEOUT)  # etcd may be electing a leader
             await page_from(cluster.laptop, "127.0.0.1:8000", [master.name])
 
-        await cluster.laptop.start("kairos", "forward", "svc/back:80", "--listen=8000", "--wait=5m", log="forward")
+        await cluster.laptop.start("kairos", "forward", "svc/back:80", "--listen=8000", "--timeout=5m", log="forward")
         await move_to(cluster.masters[0])
         for number, stopped in enumerate(cluster.masters):
             await kairos(stopped.machine, "engine", "stop")

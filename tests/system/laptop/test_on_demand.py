@@ -82,7 +82,7 @@ async def test_a_job_needs_only_two_variables_and_leaves_its_workspace_clean(lab
 @pytest.mark.smoke("bridge")
 async def test_kubectl_works_after_a_reboot_with_no_other_command(lab, laptop):
     await add_cluster(lab, laptop, "kairos")
-    await laptop.sh("kairos get-kubeconfig --merge --wait 60")
+    await laptop.sh("kairos get-kubeconfig --merge --timeout 60")
     assert list(yaml.safe_load(laptop.file(".kube/config").read_text())["users"][0]["user"]) == ["exec"]
 
     await laptop.reboot()
@@ -120,7 +120,7 @@ async def test_the_bridge_takes_no_known_port_and_keeps_uploads_on_disk_until_it
 @pytest.mark.thorough
 async def test_kubectl_gets_no_credential_while_another_program_has_its_port(lab, laptop):
     await add_cluster(lab, laptop, "kairos")
-    await laptop.sh("kairos get-kubeconfig --merge --wait 60")
+    await laptop.sh("kairos get-kubeconfig --merge --timeout 60")
     port = yaml.safe_load(laptop.file(".kube/config").read_text())["clusters"][0]["cluster"]["server"].split(":")[2]
     await laptop.reboot()
     other = await laptop.machine.start(sys.executable, "-m", "http.server", "--bind", "127.0.0.1", port)
@@ -134,7 +134,7 @@ async def test_kubectl_gets_no_credential_while_another_program_has_its_port(lab
 @pytest.mark.thorough
 async def test_an_idle_bridge_stops_but_not_during_a_connection_or_with_an_undelivered_write(lab, laptop):
     node = await add_cluster(lab, laptop, "kairos")
-    printed = (await laptop.sh("KAIROS_BRIDGE_IDLE=4 kairos get-kubeconfig --wait 60")).stdout
+    printed = (await laptop.sh("KAIROS_BRIDGE_IDLE=4 kairos get-kubeconfig --timeout 60")).stdout
     assert "client-key-data" in printed
     port = yaml.safe_load(printed)["clusters"][0]["cluster"]["server"].rpartition(":")[2]
     await until_stopped(laptop)
@@ -160,7 +160,7 @@ async def test_an_idle_bridge_stops_but_not_during_a_connection_or_with_an_undel
 @pytest.mark.thorough
 async def test_kubectl_works_after_sleep_a_change_of_network_and_a_crash(lab, laptop):
     node = await add_cluster(lab, laptop, "kairos")
-    await laptop.sh(f"kairos get-kubeconfig --merge --wait 60 && {NODES}")
+    await laptop.sh(f"kairos get-kubeconfig --merge --timeout 60 && {NODES}")
     [pid] = await pids(laptop)
 
     await laptop.sh(f"kill -STOP {pid}")
@@ -186,7 +186,7 @@ async def test_each_cluster_has_its_own_bridge_and_only_those_started_on_demand_
     assert "several clusters: home, work" in (await laptop.sh("kairos status", check=False)).stderr
 
     for name in ("home", "work"):
-        await laptop.sh(f"kairos get-kubeconfig --merge --wait 60 --cluster {name}")
+        await laptop.sh(f"kairos get-kubeconfig --merge --timeout 60 --cluster {name}")
     for name in ("home", "work"):
         assert f"{name}-1" in (await laptop.sh(f"{NODES} --context {name}")).stdout
         assert json.loads((await laptop.sh(f"KAIROS_CLUSTER={name} kairos status --json")).stdout)["network_id"] == name

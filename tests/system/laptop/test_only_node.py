@@ -35,7 +35,7 @@ async def test_kubectl_works_after_the_lan_is_lost_and_after_a_boot_without_one(
     await laptop.add_cluster("kairos", network, network.cloud_config(**settings))
     await agent.start()
     await until_ready(agent)
-    await laptop.sh("kairos get-kubeconfig --merge --cluster kairos --wait 60")
+    await laptop.sh("kairos get-kubeconfig --merge --cluster kairos --timeout 60")
 
     await unplug(machine)
     assert "laptop" in (await laptop.sh(NODES)).stdout

@@ -127,7 +127,7 @@ async def test_newer_data_is_neither_left_behind_nor_set_aside_unasked(lab: Lab)
 
     shutil.copytree(volume, directory_of(new, "db"))  # its data disk goes into the other machine
     await cluster.lose(old)
-    said = await cluster.kairos("node", "replace", old.name, "--with", new.name, "--yes", "--wait", "150s", code=1)
+    said = await cluster.kairos("node", "replace", old.name, "--with", new.name, "--yes", "--timeout", "150s", code=1)
     assert "with the files that were there" in await cluster.follow(said, "To use that data")
     assert (directory_of(new, "db") / "file").read_text() == "ORDERS"
     await cluster.until_row("db", lambda row: not row["problem"])

@@ -54,7 +54,7 @@ async def test_backups_outlast_a_restore_onto_their_holder_and_the_removal_of_al
     third = await cluster.join("node-3")
     await until_held(cluster, "db", ids, [third])
     await until_status(master, "only on its own machine", is_shown=False)
-    await cluster.kairos("node", "remove", owner.name, "--yes", "--wait", "150s")
+    await cluster.kairos("node", "remove", owner.name, "--yes", "--timeout", "150s")
 
     await cluster.until_ready()
     await cluster.add_volume("new", master, "second")

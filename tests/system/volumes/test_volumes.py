@@ -431,7 +431,7 @@ async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab:
     await cluster.lose(removed)
     successor = await cluster.join("node-5")
     await cluster.until_ready()
-    said = await cluster.kairos("node", "replace", removed.name, "--with", successor.name, "--yes", "--wait", "150s")
+    said = await cluster.kairos("node", "replace", removed.name, "--with", successor.name, "--yes", "--timeout", "150s")
     for name, text in (("a", "newer"), ("b", "b")):
         assert f"The newest backup of default/{name} is " in said
         assert f"default/{name} is stranded" in said
@@ -440,7 +440,7 @@ async def test_each_command_that_gives_up_a_machine_brings_its_volumes_back(lab:
     await successor.machine.power_off()
     cluster.nodes.remove(successor)
     await cluster.until_problem("b", "is offline")
-    said = await cluster.kairos("node", "remove", removed.name, "--yes", "--wait", "150s")
+    said = await cluster.kairos("node", "remove", removed.name, "--yes", "--timeout", "150s")
     for name, text in (("a", "newer"), ("b", "b")):
         target = re.search(rf"default/{name} is restored on (\S+)\.", said)[1]
         [agent] = [each for each in cluster.nodes if each.name == target]
@@ -488,4 +488,4 @@ async def test_the_work_continues_after_a_command_with_no_wait(lab: Lab) -> None
     await cluster.kairos("rotate", "-y", "--no-wait")
     assert "The masters are starting" in await cluster.kairos("cluster", "move-master", target.name, "-y", "--no-wait")
     assert f"runs on {target.name}" in await cluster.kairos("cluster", "move-master", target.name, "--timeout=3m")
-    assert "The rollout is complete" in await cluster.kairos("restart", "--wait", "3m", master.name, "-y")
+    assert "The rollout is complete" in await cluster.kairos("restart", "--timeout", "3m", master.name, "-y")

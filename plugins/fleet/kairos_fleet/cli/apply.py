@@ -32,7 +32,6 @@ from kairos_fleet.cli.apply_effect import check_effect
 from kairos_fleet.cli.apply_plan import PATIENCE, plan_changes
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
 from kairos_fleet.cli.remote_client import RemoteClient
-from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
 from kairos_fleet.definition.differences import REPAIR
@@ -53,7 +52,7 @@ _EXAMPLES = examples(
 )
 
 
-@click.command(cls=RolloutCommand, epilog=_EXAMPLES)
+@click.command(epilog=_EXAMPLES)
 @click.argument("file", required=False, type=click.Path(path_type=Path, dir_okay=False))
 @click.option(
     "--node",
@@ -88,7 +87,6 @@ def apply(
     With --json, the plan and the progress go to standard error. `has_changes` tells whether any machine has changed,
     or would change without --dry-run.
     """
-    refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
     allow_missing_plugins = options.pop("allow_missing_plugins")
     values = _read(file, client.machines(), allow_missing_plugins=allow_missing_plugins) if file else {}

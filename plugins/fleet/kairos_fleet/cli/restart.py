@@ -9,7 +9,6 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.progress import ignore_budgets_option
-from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.rollout.order import key_of
 
@@ -20,7 +19,7 @@ _PLANS = {
 }
 
 
-@click.command(cls=RolloutCommand)
+@click.command()
 @click.argument("nodes", nargs=-1, metavar="[NODE]...", shell_complete=complete_nodes)
 @click.option("--engine", is_flag=True, help="Restart Kubernetes instead of the agent.")
 @click.option("--reboot", is_flag=True, help="Drain each machine, and reboot it.")
@@ -43,7 +42,6 @@ def restart(nodes: tuple[str, ...], engine: bool, reboot: bool, api: str | None,
     if not nodes and not is_needed_only:
         raise click.UsageError("name at least one NODE, or use --reboot --needed")
     client = RolloutClient(ApiClient(api))
-    refuse_ambiguous_wait("machine", lambda word: any(each.name == word for each in client.machines()))
     if reboot:
         what = "machine"
     elif engine:

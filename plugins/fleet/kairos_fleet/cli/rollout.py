@@ -14,8 +14,14 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import ignore_budgets_option
-from kairos_fleet.client.rollout_waiting import RolloutCommand, rollout_timeout_option, waiting_options
-from kairos_fleet.client.rollouts import PRIORITY, Options, RolloutClient, rollout_options
+from kairos_fleet.client.rollouts import (
+    PRIORITY,
+    Options,
+    RolloutClient,
+    rollout_options,
+    rollout_timeout_option,
+    waiting_options,
+)
 from kairos_fleet.client.supported_versions import refuse_old_undo
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.restore import undo_by_restore
@@ -91,7 +97,7 @@ def abort(kind: str | None, api: str | None) -> None:
     _set_mode(RolloutClient(ApiClient(api)), kind, Mode.ABORTED)
 
 
-@group.command(cls=RolloutCommand, epilog=_KIND_HELP)
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @click.option(
     "--skip",
@@ -106,7 +112,7 @@ def abort(kind: str | None, api: str | None) -> None:
 def resume(  # noqa: PLR0913 - one parameter for each option
     kind: str | None,
     skip: tuple[str, ...],
-    wait: bool,
+    no_wait: bool,
     api: str | None,
     timeout: float | None = None,
     *,
@@ -135,13 +141,13 @@ def resume(  # noqa: PLR0913 - one parameter for each option
     planned = [each.peer for each in client.machines() if resumed.is_planned(each.peer)]
     warn_of_activities(client.api, planned, except_kind=ROLLOUT)
     client.amend(resumed, PRIORITY[Mode.RUNNING])
-    if wait:
+    if not no_wait:
         client.follow(order, timeout)
     elif order.source and order.source == client.api.status()["me"]["peer"]:
         client.await_files(order, timeout)
 
 
-@group.command(cls=RolloutCommand, epilog=_KIND_HELP)
+@group.command(epilog=_KIND_HELP)
 @_kind_argument
 @ignore_budgets_option()
 @rollout_options

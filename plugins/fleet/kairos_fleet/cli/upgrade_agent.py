@@ -21,7 +21,6 @@ from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
 from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.client.backups import BackupClient
-from kairos_fleet.client.rollout_waiting import RolloutCommand, refuse_ambiguous_wait
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.client.supported_versions import refuse_old_members
 from kairos_fleet.errors import FleetError, disk_errors
@@ -33,7 +32,7 @@ from kairos_sdk.host.releases import Release
 _TOO_OLD = "is too old for this command, or still starting. Upgrade it on that machine"
 
 
-@click.command(cls=RolloutCommand)
+@click.command()
 @click.argument("files", nargs=-1, metavar="[ARCHIVE]...")
 @click.option("--from", "place", metavar="DIRECTORY", help="Take the archives from here, as from `kairos fetch`.")
 @click.option("--sha256", multiple=True, metavar="HEX", help="An archive's checksum.  [default: from SHA256SUMS]")
@@ -70,7 +69,6 @@ def agent(
     archives = {each.arch: each for each in paths}
     if len(archives) < len(paths) or len({release_of(each.build) for each in paths}) > 1:
         raise FleetError("the archives must have the same version, and a different architecture each")
-    refuse_ambiguous_wait("file", lambda word: Path(word).exists())
     client = RolloutClient(ApiClient(api))
     paths, choice = _with_choice(client, paths, options.pop("added", ()), options.pop("without", ()))
     archives = {each.arch: each for each in paths}

@@ -113,7 +113,9 @@ class Cluster:
             client, target = RolloutClient(self), target_of(version)
             previous = client.current_target(kind) or target_of(1)
             fields = {"machines": client.machines(), "target": target, "previous": previous, "is_lasting": True}
-            client.start(Proposal(kind=kind, title=f"Set {version}", **fields | changes), Options(yes=True, wait=wait))
+            client.start(
+                Proposal(kind=kind, title=f"Set {version}", **fields | changes), Options(yes=True, no_wait=not wait)
+            )
 
         try:
             await asyncio.to_thread(command)

@@ -215,7 +215,7 @@ async def test_a_rollout_continues_after_the_timeout_of_its_command(cluster):
     await cluster.start(wait=False)
     await cluster.until(lambda: cluster.log)
     advice = "It continues. To follow it: kairos rollout status settings --watch"
-    assert advice in await cluster.rollout("resume", "--wait", "0.1s")
+    assert advice in await cluster.rollout("resume", "--timeout", "0.1s")
     assert advice in await cluster.rollout("status", "--watch", "--timeout=0")
     gate.set()
     assert "The rollout is complete" in await cluster.rollout("status", "settings", "--watch", "--timeout=5m")
