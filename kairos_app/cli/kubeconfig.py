@@ -10,7 +10,8 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import AgentError, ApiClient, LeftError, NotFoundError
+from kairos_app.api.client import ApiClient, NotFoundError
+from kairos_app.api.client_errors import AgentError, LeftError
 from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option

@@ -75,8 +75,8 @@ def cluster_option(f: _F) -> _F:
 
 
 def _prepare_requests(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
-    from kairos_app.api.client import with_retries
     from kairos_app.api.clusters import ClusterNotice
+    from kairos_app.api.retries import with_retries
 
     notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
     if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts

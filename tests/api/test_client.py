@@ -14,7 +14,8 @@ import pytest
 from kairos_app.api import agent_address
 from kairos_app.api import client as client_module
 from kairos_app.api.agent_address import Endpoint, find_endpoints
-from kairos_app.api.client import ApiClient, HungAgentError, LeftError
+from kairos_app.api.client import ApiClient
+from kairos_app.api.client_errors import HungAgentError, LeftError
 from kairos_core.agent.state_directory import StateDirectory, left_mark
 from kairos_core.errors import ConfigError, ControlError
 from kairos_testing.ports import free_port

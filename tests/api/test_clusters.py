@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from kairos_app.api.client import AgentError, ApiClient
+from kairos_app.api.client import ApiClient
+from kairos_app.api.client_errors import AgentError
 from kairos_app.api.clusters import known_clusters, new_cluster_file, remember_cluster, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli import kairos

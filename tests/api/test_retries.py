@@ -10,16 +10,10 @@ import pytest
 from click.testing import CliRunner
 
 from kairos_app.api import client as client_module
-from kairos_app.api.client import (
-    AgentError,
-    ApiClient,
-    HungAgentError,
-    InterruptionError,
-    NoAnswerError,
-    retry_read,
-    with_retries,
-    without_retries,
-)
+from kairos_app.api import retries
+from kairos_app.api.client import ApiClient, InterruptionError, NoAnswerError, retry_read, without_retries
+from kairos_app.api.client_errors import AgentError, HungAgentError
+from kairos_app.api.retries import with_retries
 from kairos_app.cli.options import api_option
 from kairos_core import ControlError
 from kairos_testing.ports import free_port
@@ -42,7 +36,7 @@ class Clock:
 
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
-    monkeypatch.setattr(client_module, "time", clock := Clock())
+    monkeypatch.setattr(retries, "time", clock := Clock())
     return clock
 
 
@@ -114,7 +108,7 @@ def test_a_command_goes_on_after_a_restart_of_the_agent(clock):
 def test_the_repetitions_end_also_if_they_are_nested(clock):
     with agent("busy") as endpoint, with_retries(), pytest.raises(InterruptionError, match="busy"):
         retry_read(ApiClient(endpoint).get, "status")
-    assert clock.now == client_module.RETRY_TIME
+    assert clock.now == retries.RETRY_TIME
 
 
 def test_an_agent_that_has_never_answered_the_command_is_reported_at_once(monkeypatch):

@@ -230,7 +230,7 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
 
     if not has_left(state):
         return
-    from kairos_app.api.client import left_error
+    from kairos_app.api.client_errors import left_error
     from kairos_app.install.this_agent import run_command_again
 
     why = str(left_error(left_mark(state))).removesuffix(".")

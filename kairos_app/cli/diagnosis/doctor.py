@@ -9,7 +9,8 @@ from typing import Any
 
 import click
 
-from kairos_app.api.client import AgentError, ApiClient, LeftError
+from kairos_app.api.client import ApiClient
+from kairos_app.api.client_errors import AgentError, LeftError
 from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.bridges.local_agent import has_agent_identity
 from kairos_app.cli.diagnosis.doctor_requests import examine_operator_key, is_bridge, read_findings, waiting_guest_port

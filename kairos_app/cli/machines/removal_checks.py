@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Literal
 
 import click
 
-from kairos_app.api.client import AgentError, ApiClient, NoAnswerError
+from kairos_app.api.client import ApiClient, NoAnswerError
+from kairos_app.api.client_errors import AgentError
 from kairos_app.cli.output import printable
 from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import confirm

@@ -6,19 +6,20 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes.cli.client import VolumeClient
 
-from kairos_app.api import client as api_client
-from kairos_app.api.client import NotFoundError
+from kairos_app.api import retries
+from kairos_app.api.client import InterruptionError, NotFoundError
 from kairos_core import ControlError
 
 LISTING = {"volumes": [{"claim": "default/shop"}]}
-SLOW = api_client.InterruptionError("no master has listed the volumes in time")
+SLOW = InterruptionError("no master has listed the volumes in time")
 OFFLINE = ControlError("no master is online")
 
 
 @pytest.fixture(autouse=True)
 def command(monkeypatch):
-    monkeypatch.setattr(api_client, "RETRY_PAUSE", 0)
-    with api_client._running(api_client._Command(has_had_answer=True)):
+    monkeypatch.setattr(retries, "RETRY_PAUSE", 0)
+    with retries.with_retries():
+        retries.record_answer()
         yield
 
 

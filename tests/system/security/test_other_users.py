@@ -15,7 +15,8 @@ import pytest
 from kairos_app.api import agent_address
 from kairos_app.api import client as client_module
 from kairos_app.api.agent_address import Endpoint, find_endpoints
-from kairos_app.api.client import AgentError, ApiClient
+from kairos_app.api.client import ApiClient
+from kairos_app.api.client_errors import AgentError
 from kairos_app.api.socket_owner import listener_owner
 from kairos_core.system.files import make_private_directory
 from kairos_sdk.system import directories
