@@ -1,12 +1,45 @@
-"""The version and commit of kairos-core, read by the build and by `kairos version`."""
+"""The version and commit of kairos-core, and the order of releases of Kairos and of the programs that it runs."""
 
 import os
+import re
 
-__all__ = ["__version__", "commit"]
+__all__ = ["__version__", "commit", "is_older", "release_order", "version_numbers"]
 
 __version__ = "0.8.0"
 
 _PACKAGE = os.path.dirname(os.path.abspath(__file__))
+
+_VERSION = re.compile(
+    r"v?(\d{1,9})\.(\d{1,9})\.(\d{1,9})"
+    r"(?:-rc\.?(?P<candidate>\d{1,9}))?"
+    r"(?:\+[a-z0-9]*[a-z]\.?(?P<build>\d{1,9})\b)?"
+)
+
+
+def version_numbers(version: str) -> tuple[int, ...]:
+    """Return (1, 35, 1) for a text that begins like 1.35.1 or v1.35.1, and () for any other.
+
+    The rest is ignored, so all builds of a release of Kairos are equal.
+    """
+    return release_order(version)[:3]
+
+
+def release_order(version: str) -> tuple[int, ...]:
+    """Return a key that sorts releases of Kubernetes from old to new. A text that names no release gives ().
+
+    Builds such as `+k3s2`, `+k3s10` and `+k0s.1` are in the order of their numbers, and each follows its `-rc`.
+    """
+    found = _VERSION.match(version)
+    if found is None:
+        return ()
+    major, minor, patch, candidate, build = map(int, found.groups("0"))
+    is_final = found["candidate"] is None
+    return major, minor, patch, build, is_final, candidate
+
+
+def is_older(version: str, other: str) -> bool:
+    """Return True if both texts name releases of Kubernetes, and the first is the older one."""
+    return () < release_order(version) < release_order(other)
 
 
 def commit() -> str | None:

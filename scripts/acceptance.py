@@ -9,7 +9,7 @@ from pathlib import Path
 
 import click
 
-from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_core.version import version_numbers
 from kairos_testing.kubernetes import selection
 from kairos_testing.kubernetes.images import image_names
 from kairos_testing.kubernetes.k0s_release import download_k0s
@@ -65,7 +65,7 @@ def select(engine: str, directories: list[Path]) -> None:
     os.environ.update(zip((selection.RELEASE, selection.OLDER_RELEASE), map(str, directories), strict=False))
     newer = selection.selected_distribution()
     older = selection.older_distribution()
-    if older and (version_numbers(older.version) or ()) >= (version_numbers(newer.version) or ()):
+    if older and version_numbers(older.version) >= version_numbers(newer.version):
         raise click.UsageError(f"the second directory has {older.version}, which is not older than {newer.version}")
     click.echo(f"Testing {engine} {newer.version}" + (f", and the upgrade from {older.version}" if older else ""))
 

@@ -28,7 +28,7 @@ from kairos_app.api.agent_address import Endpoint, bridge_sockets, on_demand_dir
 from kairos_app.api.clusters import VARIABLE, Cluster, file_digest
 from kairos_core.errors import ControlError
 from kairos_core.system.files import lock, make_private_directory
-from kairos_core.version import __version__
+from kairos_core.version import __version__, version_numbers
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.processes import start_detached
 
@@ -176,7 +176,7 @@ class ClusterBridge(OnDemandBridge):
             version, file, digest = json.loads((self.directory / "bridge.json").read_bytes())
         except (OSError, ValueError, TypeError):
             return True
-        return bool(_release(version) < _release(__version__) or digest != file_digest(Path(file)))
+        return bool(version_numbers(version) < version_numbers(__version__) or digest != file_digest(Path(file)))
 
     def _start(self, *, stays: bool) -> None:
         directory = self.directory
@@ -252,10 +252,6 @@ def _locked(directory: Path) -> Iterator[None]:
     except OSError as error:
         advice = "Free some space there" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "Check its owner"
         raise ControlError(f"cannot run a bridge in {directory}: {error.strerror}. {advice}.") from None
-
-
-def _release(version: str) -> list[int]:
-    return [int(part) for part in version.split(".")[:3] if part.isdecimal()]
 
 
 def _wait(is_done: Callable[[], bool], timeout: float) -> bool:

@@ -20,6 +20,7 @@ from typing import Any
 from kairos_app.install.versions import build_of, running_tree
 from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
+from kairos_core.version import version_numbers
 
 __all__ = [
     "OFFICIAL",
@@ -113,7 +114,7 @@ def bundled_plugins(tree: Path) -> dict[str, Path]:
 
 def omitted_plugins(tree: Path) -> set[str]:
     """Return the plugins that a tree lacks by choice, and not because they are newer than the tree."""
-    release = tuple(map(int, re.findall(r"\d+", build_of(tree))[:2]))
+    release = version_numbers(build_of(tree))[:2]
     existing = {plain(f"kairos-{name}") for first, names in EARLY_PLUGINS.items() if first <= release for name in names}
     return (existing | read_names(tree / OMITTED)) - bundled_plugins(tree).keys()
 

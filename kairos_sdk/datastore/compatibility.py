@@ -2,24 +2,11 @@
 
 from __future__ import annotations
 
-import re
-
 from kairos_core.errors import EngineError, ExternalDatastoreError
 from kairos_core.interfaces.datastore import Snapshot
+from kairos_core.version import version_numbers
 
-__all__ = ["check_datastore", "check_restorable", "version_numbers"]
-
-_VERSION = re.compile(r"v?(\d{1,6})\.(\d{1,6})\.(\d{1,6})(?:\+k[03]s\.?(\d{1,6}))?")
-
-
-def version_numbers(version: str, *, with_build: bool = False) -> tuple[int, ...] | None:
-    """Return (1, 35, 1) for a version such as v1.35.1+k3s1, or None if the text has another form.
-
-    `with_build` adds the number after `+k3s` or `+k0s.`, or 0.
-    """
-    match = _VERSION.match(version)
-    length = 4 if with_build else 3
-    return tuple(map(int, match.groups("0")[:length])) if match else None
+__all__ = ["check_datastore", "check_restorable"]
 
 
 def check_datastore(snapshot: Snapshot, *, has_external_database: bool) -> None:
@@ -48,7 +35,7 @@ def check_restorable(snapshot: Snapshot, engine: str, installed: str | None) -> 
         return
     theirs = version_numbers(snapshot.version)
     ours = version_numbers(installed or "")
-    if theirs is None or ours is None or not theirs <= ours < (theirs[0], theirs[1] + 2):
+    if not theirs or not theirs <= ours < (theirs[0], theirs[1] + 2):
         raise EngineError(
             f"the backup is from {engine} {snapshot.version}, and this machine has {installed}. A restore needs the "
             f"same version, or a newer one up to the next minor version. Install {snapshot.version} on this machine."

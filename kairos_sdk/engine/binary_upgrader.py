@@ -20,12 +20,13 @@ from pathlib import Path
 from kairos_core.errors import EngineError
 from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
+from kairos_core.version import is_older, release_order, version_numbers
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.etcd_versions import etcd_step_problem
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
-from kairos_sdk.engine.release_names import is_older, release_name, release_order
+from kairos_sdk.engine.release_names import release_name
 from kairos_sdk.host.files import replacing
 from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.trees import delete_tree
@@ -40,7 +41,7 @@ BINARIES = "/usr/local/bin"
 _OS_BINARIES = "/usr/bin"
 _NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
 _IMAGES = "kairos-upgrade-"
-_NEEDS_CGROUP_V2 = re.compile(r"v1\.(3[5-9]|[4-9]\d)\.")
+_NEEDS_CGROUP_V2 = (1, 35)
 _CGROUP_V1 = (
     "it has cgroup v1, which 1.35 refuses. Boot it with systemd.unified_cgroup_hierarchy=1, or use kairos apply to {}"
 )
@@ -247,11 +248,11 @@ class BinaryUpgrader(Upgrader):
 
     async def _check_cgroups(self, version: str) -> None:
         """Refuse the step to Kubernetes 1.35 or later on cgroup v1. A worker may skip minor versions."""
-        if not _NEEDS_CGROUP_V2.match(version):
+        if version_numbers(version) < _NEEDS_CGROUP_V2:
             return
         if await asyncio.to_thread(self._refuses_cgroups):
             installed = await self.installed()
-            if installed and not _NEEDS_CGROUP_V2.match(installed):
+            if installed and version_numbers(installed) < _NEEDS_CGROUP_V2:
                 raise EngineError(f"this machine cannot run {version}: {_CGROUP_V1.format(self.cgroup_v1_fix)}.")
 
     def _refuses_cgroups(self) -> bool:

@@ -9,8 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
-from kairos_sdk.datastore.compatibility import version_numbers
-from kairos_sdk.engine.release_names import release_order
+from kairos_core.version import release_order, version_numbers
 
 __all__ = ["etcd_step_problem", "etcd_version", "is_etcd_downgrade"]
 
@@ -23,7 +22,7 @@ def etcd_version(releases: Mapping[str, str], release: str) -> tuple[int, ...]:
     """Return the oldest etcd that a release may have, such as (3, 5, 26), or () if that is unknown."""
     order = release_order(re.sub(r"-rc\.?\d+", "", release))  # a candidate has the etcd of its release
     earlier = [each for each in releases if release_order(each) <= order]
-    return (version_numbers(releases[max(earlier, key=release_order)]) or ()) if earlier else ()
+    return version_numbers(releases[max(earlier, key=release_order)]) if earlier else ()
 
 
 def is_etcd_downgrade(releases: Mapping[str, str], installed: str, wanted: str) -> bool:
@@ -38,7 +37,7 @@ def etcd_step_problem(releases: Mapping[str, str], installed: str, wanted: str) 
     name = ".".join(map(str, new))
     if is_etcd_downgrade(releases, installed, wanted):
         return f"it has {installed}, whose data the etcd {name} of {wanted} cannot open"
-    needed = version_numbers(_UPGRADES_FROM.get(new, "")) or ()
+    needed = version_numbers(_UPGRADES_FROM.get(new, ""))
     if not () < old < needed:
         return ""
     steps = [each for each in releases if needed <= etcd_version(releases, each) < new]

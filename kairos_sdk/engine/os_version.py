@@ -5,7 +5,7 @@ from __future__ import annotations
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.upgrade import Upgrader
 from kairos_core.model import Command, Finding, Remedy, Severity
-from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_core.version import release_order
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.engine.etcd_versions import etcd_step_problem
@@ -49,4 +49,4 @@ def _step_problem(upgrader: Upgrader, installed: str, wanted: str) -> str:
 
 
 def _numbers(version: str) -> tuple[int, ...]:
-    return version_numbers(version, with_build=True) or (0, 0)
+    return release_order(version) or (0, 0)

@@ -11,8 +11,9 @@ from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.upgrade import Upgrader
+from kairos_core.version import release_order
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
-from kairos_sdk.engine.release_names import channel_name, release_order
+from kairos_sdk.engine.release_names import channel_name
 from kairos_sdk.errors import OperationError
 
 __all__ = ["Choice", "InstallSettings", "ReleaseChooser", "UnknownVersionError"]

@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import re
 
-from kairos_sdk.datastore.compatibility import version_numbers
-
-__all__ = ["channel_name", "is_older", "release_name", "release_order"]
+__all__ = ["channel_name", "release_name"]
 
 
 def release_name(version: str, first_build: str = "") -> str | None:
@@ -29,13 +27,3 @@ def channel_name(wish: str) -> str | None:
         return f"v{minor[1]}"
     is_version = re.match(r"[vV]?[0-9]+\.[0-9]+\.", wish)
     return wish if re.fullmatch(r"[0-9A-Za-z][0-9A-Za-z._-]*", wish) and not is_version else None
-
-
-def release_order(version: str) -> tuple[int, ...]:
-    """Return a key that sorts an engine's releases from old to new. A text that names no release comes first."""
-    return version_numbers(version, with_build=True) or ()
-
-
-def is_older(version: str, other: str) -> bool:
-    """Return True if both texts name releases, and the first is the older one."""
-    return () < release_order(version) < release_order(other)

@@ -16,6 +16,7 @@ from kairos_app.cli.downloads import announce_download
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import cluster_option
 from kairos_core import ConfigError, Upgrader, load_engine
+from kairos_core.version import is_older
 from kairos_deploy.archives import checked_release, release_options
 from kairos_deploy.build_command import without_option
 from kairos_deploy.config_file import ConfigFile, default_path
@@ -29,7 +30,6 @@ from kairos_deploy.restic_supply import fetch_restic
 from kairos_sdk.engine.cluster_versions import remembered_version
 from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.engine.release_directory import Summary
-from kairos_sdk.engine.release_names import is_older
 from kairos_sdk.engine.release_source import ReleaseSource, forms_of
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.kept_downloads import download_directory

@@ -8,8 +8,8 @@ from typing import Any
 
 from kairos_core import ReleaseFile
 from kairos_core.interfaces.upgrade import MirrorScope
+from kairos_core.version import version_numbers
 from kairos_engine_k0s.binary import find_program, program_version
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import value_at
@@ -48,7 +48,7 @@ class K0sUpgrader(BinaryUpgrader):
     def release_files(self, version: str, architecture: str) -> Sequence[ReleaseFile]:
         sums = f"{version}/sha256sums.txt"
         suffix = f"{version}-{architecture}"
-        is_renamed = (version_numbers(version) or ()) >= _BUNDLE_RENAMED
+        is_renamed = version_numbers(version) >= _BUNDLE_RENAMED
         bundle = f"{version}-linux-{architecture}.tar" if is_renamed else suffix
         return (
             ReleaseFile(name="k0s", path=f"{version}/k0s-{suffix}", checksums=sums),

@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kairos_core import Datastore, EngineError, NodePlan, SecretStr, Snapshot
+from kairos_core.version import version_numbers
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
 from kairos_engine_k3s.cluster_settings import files_of
@@ -39,7 +40,7 @@ from kairos_engine_k3s.snapshots import (
 )
 from kairos_engine_k3s.token_store import TokenStore, given_agent_token
 from kairos_engine_k3s.tokens import password, shared_token
-from kairos_sdk.datastore.compatibility import check_datastore, check_restorable, version_numbers
+from kairos_sdk.datastore.compatibility import check_datastore, check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles, check_restore_space
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.data_mounts import DataMounts

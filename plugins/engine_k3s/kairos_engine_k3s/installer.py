@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineError
+from kairos_core.version import is_older, version_numbers
 from kairos_engine_k3s.binary import (
     MISSING,
     PROGRAM,
@@ -37,7 +38,6 @@ from kairos_engine_k3s.release import (
     version_problem,
 )
 from kairos_engine_k3s.settings import Install
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.etcd_versions import etcd_step_problem
 from kairos_sdk.host.blocking import finish_in_thread, in_thread
 from kairos_sdk.host.partial_download import InvalidReleaseError
@@ -176,9 +176,7 @@ class Installer:
 
     def _is_unasked_downgrade(self, installed: str) -> bool:
         """Return True if k3s is newer than `install.version`, and the operator has not changed that setting since."""
-        present = version_numbers(installed, with_build=True)
-        pinned = version_numbers(self._install.version, with_build=True)
-        if present is None or pinned is None or present <= pinned:
+        if not is_older(self._install.version, installed):
             return False
         applied = self._disk.read(VERSION_SETTING)
         if applied is not None:

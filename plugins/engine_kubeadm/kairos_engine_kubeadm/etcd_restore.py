@@ -13,10 +13,10 @@ from typing import Any
 
 from kairos_core import EngineError, NodePlan, load_yaml, sync_to_disk
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.version import version_numbers
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.engine.manifests import format_manifest

@@ -15,11 +15,11 @@ from typing import Any
 
 from kairos_core import EngineError, ReleaseFile
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.version import version_numbers
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.programs import find, kubectl_command, require, run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.engine.manifests import format_manifest
 from kairos_sdk.host.blocking import finish_in_thread
@@ -102,7 +102,7 @@ class KubeadmUpgrader(BinaryUpgrader):
         versions = [await self.version_of(name, path) for name in ("kubeadm", "kubelet") if (path := self.find(name))]
         # A package manager may have replaced the binaries without `kubeadm upgrade`.
         versions += filter(None, [api_server_version(self.disk)])
-        return min(versions, key=lambda version: version_numbers(version) or (), default=None)
+        return min(versions, key=version_numbers, default=None)
 
     async def migrate(self, version: str) -> None:
         """Run `kubeadm upgrade apply` on the first master to upgrade, and `kubeadm upgrade node` on other nodes."""
@@ -214,7 +214,7 @@ def api_server_version(disk: Disk) -> str:
 
 
 def _minor(version: str) -> tuple[int, ...]:
-    return (version_numbers(version) or ())[:2]
+    return version_numbers(version)[:2]
 
 
 def _upgrade_config(settings: KubeadmSettings, verb: str, version: str) -> str:

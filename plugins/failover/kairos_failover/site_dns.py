@@ -12,12 +12,12 @@ Source: kubernetes.io, reference/networking/virtual-ips; k0s, pkg/applier/stack.
 from __future__ import annotations
 
 import json
-import re
 from collections import Counter
 from collections.abc import Mapping
 
 from kairos_core import Finding, Severity
 from kairos_core.model import Command, Remedy
+from kairos_core.version import version_numbers
 from kairos_failover import spreading
 from kairos_failover.enabling import NAMESPACE
 from kairos_failover.placement import Layout
@@ -47,8 +47,8 @@ def sites_of(nodes: Mapping[str, Object]) -> dict[str, str]:
 
 def is_supported(nodes: Mapping[str, Object]) -> bool:
     """Return True if the API server knows the field; an older one drops it. No kubelet is newer than the server."""
-    versions = (re.match(r"v(\d+)\.(\d+)", node["status"]["nodeInfo"]["kubeletVersion"]) for node in nodes.values())
-    return any((int(each[1]), int(each[2])) >= _FIRST_VERSION for each in versions if each)
+    versions = (node["status"]["nodeInfo"]["kubeletVersion"] for node in nodes.values())
+    return any(version_numbers(each) >= _FIRST_VERSION for each in versions)
 
 
 def prefers_own_site(service: Object) -> bool:

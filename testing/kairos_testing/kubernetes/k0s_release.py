@@ -16,7 +16,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from kairos_core import KairosError
-from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_core.version import release_order
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.download import Downloader
 from kairos_sdk.host.files import replacing
@@ -138,7 +138,7 @@ def download_k0s(
     try:
         stable = _listed_versions(downloader, f"{docs_url}/stable.txt")[-1]
         listed = _listed_versions(downloader, f"{docs_url}/versions.json")
-        older = [version for version in listed if _numbers(version)[:2] < _numbers(stable)[:2]]
+        older = [version for version in listed if release_order(version)[:2] < release_order(stable)[:2]]
         if not older:
             raise LabError(f"{docs_url} lists no minor version before {stable}. {_ADVICE}")
         return [_download_release(downloader, releases_url, version) for version in (stable, older[-1])]
@@ -151,11 +151,7 @@ def _listed_versions(downloader: Downloader, url: str) -> list[str]:
     found = _VERSION.findall(downloader.read(url, _ADVICE, _LARGEST_LIST).decode(errors="replace"))
     if not found:
         raise LabError(f"{url} names no release of k0s. {_ADVICE}")
-    return sorted(found, key=_numbers)
-
-
-def _numbers(version: str) -> tuple[int, ...]:
-    return version_numbers(version, with_build=True) or ()
+    return sorted(found, key=release_order)
 
 
 def _download_release(downloader: Downloader, releases_url: str, version: str) -> Path:

@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, ClassVar
 
-from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_core.version import version_numbers
 from kairos_testing.kubernetes.cache import cache_directory
 from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, base_files, image_archive, image_names
 from kairos_testing.lab import LabError, Machine
@@ -110,7 +110,7 @@ class K3sRelease:
         """
         # The disk is the host's and may be almost full. Nothing could pull a deleted image again.
         kubelet = ["image-gc-high-threshold=100", "eviction-hard=nodefs.available<100Mi"]
-        if (version_numbers(self.version) or ()) >= _REFUSES_CGROUP_V1:
+        if version_numbers(self.version) >= _REFUSES_CGROUP_V1:
             kubelet.append("fail-cgroupv1=false")
         common = [f"--kubelet-arg={each}" for each in kubelet]
         server = [f"--disable={name}" for name in ADDONS if name not in self.addons]

@@ -26,7 +26,7 @@ from kairos_engine_k3s import tokens as k3s_tokens
 from kairos_engine_k3s.server_directory import SQLITE
 
 from kairos_core import EngineError, SecretStr
-from kairos_sdk.datastore.compatibility import version_numbers
+from kairos_core.version import version_numbers
 from kairos_sdk.engine.drain import ClusterNode, Kubectl
 from kairos_sdk.service.supervisor import run_program
 from kairos_testing.agents import Network, launch, until

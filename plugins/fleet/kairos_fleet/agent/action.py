@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 
 from kairos_app.install.upgrades import AgentVersions, describe_installation
 from kairos_core import APPLIED_SETTINGS
-from kairos_fleet.agent.archive import Archive, archive_for, release_of
+from kairos_core.version import version_numbers
+from kairos_fleet.agent.archive import Archive, archive_for
 from kairos_fleet.agent.unpacking import new_work, unpack
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
@@ -52,7 +53,7 @@ class UpgradeAgent(TrialAction):
         archive = archive_for(order.target, platform.machine())
         if archive is None:
             raise FleetError(f"the upgrade has no archive for the machine's architecture, {platform.machine()}")
-        if archive.build == self._build or release_of(archive.build) < release_of(self._build):
+        if archive.build == self._build or version_numbers(archive.build) < version_numbers(self._build):
             return Need.NOTHING
         await self._unpack(order, archive)
         return Need.TURN

@@ -56,12 +56,6 @@ def archive_for(target: Mapping[str, Any], arch: str) -> Archive | None:
     )
 
 
-def release_of(version: str) -> tuple[int, ...]:
-    """Return the major, minor and patch number of a version or build name. The result is empty if it has none."""
-    found = re.match(r"(\d{1,9})\.(\d{1,9})\.(\d{1,9})", version)
-    return tuple(map(int, found.groups())) if found else ()
-
-
 def read_archive(path: Path, checksums: Collection[str]) -> Archive:
     """Verify a release archive against the given checksums, or else the SHA256SUMS beside it. Raises FleetError."""
     with disk_errors(f"read {path}"):

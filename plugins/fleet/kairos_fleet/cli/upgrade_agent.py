@@ -17,8 +17,9 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.plugins.plugin_commands import archive_for_upgrade
 from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import PeerId, __version__
+from kairos_core.version import version_numbers
 from kairos_fleet.agent.action import ADVICE
-from kairos_fleet.agent.archive import KIND, Archive, read_archive, release_of
+from kairos_fleet.agent.archive import KIND, Archive, read_archive
 from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
@@ -67,7 +68,7 @@ def agent(
         raise click.UsageError("--sha256 and --release-key need an ARCHIVE.")
     paths = dict(_verified(file, sha256, release_key) for file in files)
     archives = {each.arch: each for each in paths}
-    if len(archives) < len(paths) or len({release_of(each.build) for each in paths}) > 1:
+    if len(archives) < len(paths) or len({version_numbers(each.build) for each in paths}) > 1:
         raise FleetError("the archives must have the same version, and a different architecture each")
     client = RolloutClient(ApiClient(api))
     paths, choice = _with_choice(client, paths, options.pop("added", ()), options.pop("without", ()))
@@ -77,7 +78,7 @@ def agent(
         click.echo("No machine would change.")
         return
     needed = [archives[arch] for arch in sorted({each["arch"] for each in changes.values()})]
-    if release_of(needed[0].build) >= release_of(__version__):  # an older Kairos has limits of its own
+    if version_numbers(needed[0].build) >= version_numbers(__version__):  # an older Kairos has limits of its own
         refuse_old_members(client)
 
     def upload() -> PeerId:
@@ -187,7 +188,7 @@ def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Mac
                 f"nothing was changed, because {machine.name} has the architecture {inventory['arch']}, and the "
                 f"archives are for {', '.join(sorted(archives))}. Name one archive for each architecture"
             )
-        if archive and release_of(archive.build) < release_of(inventory["build"]):
+        if archive and version_numbers(archive.build) < version_numbers(inventory["build"]):
             raise FleetError(
                 f"nothing was changed, because {archive.build} is older than {inventory['build']} on {machine.name}. "
                 "To take back the last upgrade, run: kairos rollout undo agent"

@@ -11,17 +11,12 @@ import click
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import printable
 from kairos_core import PeerId, Upgrader, load_engine
+from kairos_core.version import release_order
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.install_settings import releases_for
 from kairos_fleet.client.kubernetes_release import LocalFile, ReleaseSource
 from kairos_fleet.client.rollouts import RolloutClient
-from kairos_fleet.definition.kubernetes_target import (
-    KIND,
-    Target,
-    architecture_of,
-    minor_of,
-    sort_key,
-)
+from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of, minor_of
 from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.etcd_versions import is_etcd_downgrade
@@ -98,14 +93,14 @@ def describe_release(
     """
     known = [each for each in machines if minor_of(each.kubernetes) is not None]
     if machines:
-        yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=sort_key)[:5])}"
+        yield f"Installed now: {', '.join(sorted({each.kubernetes for each in known}, key=release_order)[:5])}"
     for architecture, found in files.items():
         for name, file in found.items():
             advice = f"NOT VERIFIED: put the release's {file.checksums} in the same directory"
             check = "checksum verified" if file.is_verified else advice
             yield f"{architecture}: {name}, {format_size(file.blob.size)}, {check}"
     for each in known:
-        if sort_key(each.kubernetes) > sort_key(version):
+        if release_order(each.kubernetes) > release_order(version):
             yield f"The worker {each.name} goes back from {each.kubernetes}."
     if any(each.is_master and minor_of(each.kubernetes) != minor_of(version) for each in known):
         drain = "Each node is drained first. " * (len(machines) > 1)

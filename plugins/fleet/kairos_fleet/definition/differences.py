@@ -11,13 +11,13 @@ from typing import Any
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_core.model import Command, Remedy
-from kairos_fleet.definition.kubernetes_target import Target, sort_key
+from kairos_core.version import release_order
+from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Shared, may_be_same
 from kairos_fleet.inventory.versions import Machine
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Step
 from kairos_fleet.rollout.view import View
-from kairos_sdk.datastore.compatibility import version_numbers
 
 AGENT = "agent"
 DATA = "data"
@@ -95,16 +95,12 @@ def findings(found: Sequence[Difference], view: View) -> list[Finding]:
 
 def kept_versions(machines: Collection[Machine], order: Order | None) -> list[Finding]:
     """Return a note for each version of Kubernetes that is newer than a machine's settings and the last `order`."""
-
-    def numbers(version: str) -> tuple[int, ...]:
-        return version_numbers(version, with_build=True) or ()
-
     ordered = str(order.target.get("version", "")) if order else ""
     kept: dict[tuple[str, str], list[str]] = {}
     for each in machines:
-        expected = max(each.expected_kubernetes, ordered, key=numbers)
+        expected = max(each.expected_kubernetes, ordered, key=release_order)
         is_known = each.expected_kubernetes and all(map(_RELEASE.fullmatch, (each.kubernetes, expected)))
-        if is_known and not each.is_from_os_image and numbers(each.kubernetes) > numbers(expected):
+        if is_known and not each.is_from_os_image and release_order(each.kubernetes) > release_order(expected):
             kept.setdefault((each.kubernetes, expected), []).append(each.name)
     result = []
     for (version, expected), names in sorted(kept.items())[:SHOWN]:
@@ -136,7 +132,9 @@ def _compare(definition: Definition, peer: str, report: Report, *, is_master: bo
     ):
         problem = f"Kubernetes is {report.kubernetes}, not {release.version}"
         remedy = version_remedy(release, is_from_os_image=report.is_from_os_image)
-        if is_master and sort_key(report.kubernetes) > sort_key(release.version):  # an upgrade has not been finished
+        if is_master and release_order(report.kubernetes) > release_order(
+            release.version
+        ):  # an upgrade has not been finished
             remedy = Command(f"kairos upgrade kubernetes {report.kubernetes}")
             if report.is_from_os_image:
                 remedy = f"upgrade the OS of the other masters to an image with {report.kubernetes}"

@@ -5,16 +5,15 @@ Source: https://kubernetes.io/releases/version-skew-policy/
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import Any
 
+from kairos_core.version import release_order, version_numbers
 from kairos_fleet.inventory.versions import MAX_KUBELET_LAG
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.engine.etcd_versions import etcd_step_problem, is_etcd_downgrade
 
 KIND = "kubernetes"
@@ -85,11 +84,6 @@ def minor_of(version: str | None) -> int | None:
     return numbers[1] if numbers else None
 
 
-def sort_key(version: str) -> list[int]:
-    """Return a key that sorts the releases of one engine, including their suffixes, from old to new."""
-    return [int(each) for each in re.findall(r"\d{1,9}", version.partition(" ")[0])]
-
-
 def is_within_skew(version: str | None, master: str, *, is_master: bool) -> bool:
     """Return True if a machine with this version may join a cluster whose oldest master has the version `master`."""
     own = minor_of(version)
@@ -137,7 +131,7 @@ def cluster_problems(
         problem = ""
         if each.is_master:
             problem = step_problem(each.kubernetes, version, each.minor_upgrade_problem, etcd, options=options)
-            if not problem and sort_key(each.kubernetes) > sort_key(version):
+            if not problem and release_order(each.kubernetes) > release_order(version):
                 problem = f"it has the newer {each.kubernetes}. To undo the last patch upgrade: kairos rollout undo"
         elif own is not None and wanted - own > MAX_KUBELET_LAG:
             problem = (

@@ -11,8 +11,9 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from kairos_core.version import release_order
 from kairos_fleet.definition.differences import Report
-from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
+from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Outcome
 from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.state import Progress, Step
@@ -166,5 +167,5 @@ def _named(order: Order | None) -> list[Mapping[str, Any]]:
 
 def _agreed(versions: Collection[str], current: str) -> str:
     """Return the version that all masters run. If they differ, return the current one, or else the oldest."""
-    oldest = min(versions, key=sort_key, default="")
+    oldest = min(versions, key=release_order, default="")
     return oldest if len(set(versions)) == 1 else current or oldest

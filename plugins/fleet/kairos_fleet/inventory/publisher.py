@@ -19,10 +19,10 @@ from typing import Any
 from kairos_app.install.bundled_plugins import describe_plugins
 from kairos_app.install.upgrades import describe_installation
 from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
+from kairos_core.version import version_numbers
 from kairos_fleet.inventory.certificate_expiry import read_expiry
 from kairos_fleet.inventory.reboot_required import watch_reboot_required
 from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize, summarize_reboots
-from kairos_sdk.datastore.compatibility import version_numbers
 from kairos_sdk.system.processes import seconds_since_boot
 from kairos_sdk.text import clean
 

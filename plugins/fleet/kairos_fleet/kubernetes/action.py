@@ -15,6 +15,7 @@ from typing import Any
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.version import release_order
 from kairos_fleet.definition.differences import version_remedy
 from kairos_fleet.definition.kept_release import blob_of, find_local_file
 from kairos_fleet.definition.kubernetes_target import (
@@ -24,7 +25,6 @@ from kairos_fleet.definition.kubernetes_target import (
     is_archive,
     is_within_skew,
     minor_of,
-    sort_key,
     step_problem,
 )
 from kairos_fleet.errors import FleetError, disk_errors
@@ -267,7 +267,7 @@ class KubernetesUpgrade(Action):
 
     async def _may_replace(self, installed: str, target: Target, order: Order) -> bool:
         """Return True if a start may install `target`. An order that was carried out here takes nothing back again."""
-        if sort_key(installed) < sort_key(target.version):
+        if release_order(installed) < release_order(target.version):
             return True
         has_run = self._host.engine is not None and await self._host.engine.service() is not None
         if has_run and self._fleet.rollouts.view().step(self._host.me.peer, order) is Step.DONE:
@@ -278,7 +278,7 @@ class KubernetesUpgrade(Action):
         """Return True if this machine has a newer version, and the operator's order for `target` does not name it."""
         order = self._fleet.rollouts.orders().get(KIND)
         is_asked = order and order.target["version"] == target.version and order.is_planned(self._host.me.peer)
-        return sort_key(installed) > sort_key(target.version) and not is_asked
+        return release_order(installed) > release_order(target.version) and not is_asked
 
     async def _change(self, order: Order, version: str, *, migrates: bool) -> bool:
         """Change to a version, and wait until it is ready. Return False if a restore has made that wrong."""

@@ -13,12 +13,13 @@ from typing import Any
 import click
 
 from kairos_core import ControlError, PeerId, Snapshot
+from kairos_core.version import release_order
 from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
 from kairos_fleet.client.release_upload import send_release
 from kairos_fleet.client.rollouts import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.client.settings import SettingsFile, open_layers
 from kairos_fleet.client.supported_versions import version_problem
-from kairos_fleet.definition.kubernetes_target import Target, minor_of, sort_key
+from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.choices import Machine
@@ -239,7 +240,7 @@ class Rollback:
         """Return the newest version of Kubernetes that has written the objects that the restored master will serve."""
         running = self.current.kubernetes
         if snapshot.is_external and running and self.current.uid == snapshot.cluster_uid:
-            return max(snapshot.version, running.version, key=sort_key)
+            return max(snapshot.version, running.version, key=release_order)
         return snapshot.version
 
     def _plan_for_outside_copy(self, target: Mapping[str, Any]) -> list[str]:
