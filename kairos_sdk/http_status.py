@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["status_code"]
-
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] ([1-9][0-9][0-9])\b")
 
 

@@ -8,8 +8,6 @@ from __future__ import annotations
 from kairos_core.interfaces.job import JobHost
 from kairos_sdk.errors import OperationError
 
-__all__ = ["OWNER_PREFIX", "copy_owner"]
-
 OWNER_PREFIX = "offsite/owner/"
 """The signed value's key is this prefix and the `ClusterInfo.id`, because the old cluster may receive the value too."""
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from kairos_core.settings import SecretStr, Settings, setting
 
-__all__ = ["SECTION", "OffsiteSettings"]
+__all__ = ["OffsiteSettings"]
 
 SECTION = "p2p.offsite"
 

@@ -2,10 +2,6 @@
 
 import re
 
-from kairos_core.yaml.encoding import decode_text, read_line
-
-__all__ = ["clean", "decode_text", "format_age", "format_size", "has_login", "read_line"]
-
 _LOGIN = re.compile(r"(?!file:)\w+://+([^/]*|[^/\[:]*:(?!\d+/).*)@", re.DOTALL)
 """An at sign in the host, or after a colon that starts no port: a password may contain a slash."""
 

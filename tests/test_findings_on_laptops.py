@@ -12,8 +12,9 @@ from kairos_app.control.node_report import NodeReport
 from kairos_app.doctor.hidden_jobs import jobs_hidden_from_laptops
 from kairos_app.load_balancer.failover import failover_of
 from kairos_core.agent.agent import Node
-from kairos_core.cluster.controller import Actions, LocalState
+from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.config import parse_config
 from kairos_core.model import Finding, Role, Severity
 from kairos_core.registry.registry import load_plugins

@@ -11,8 +11,9 @@ from typing import Annotated
 import pytest
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
+from kairos_app.cli.configuration.config_schema import config_schema
 from kairos_core import After, Before, ConfigError, SecretStr, Settings, Shown, setting
-from kairos_core.config import config_schema, parse_config
+from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token, new_token
 
 TOKEN = format_token(new_token(random.Random(1).choice))

@@ -11,10 +11,10 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kairos_core import ConfigError, load_yaml, load_yaml_documents
+from kairos_core import ConfigError
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.yaml.composer import compose
-from kairos_core.yaml.parsers import load_yaml_strings
+from kairos_core.yaml.parsers import load_yaml, load_yaml_documents, load_yaml_strings
 
 ROOT = Path(__file__).parent.parent
 SOURCES = ("kairos_*/**/*.py", "testing/kairos_testing/**/*.py", "plugins/*/kairos_*/**/*.py")

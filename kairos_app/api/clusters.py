@@ -30,16 +30,6 @@ from kairos_sdk.system import directories
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = [
-    "Cluster",
-    "all_clusters",
-    "cluster_of",
-    "known_clusters",
-    "new_cluster_file",
-    "remember_cluster",
-    "selected_cluster",
-    "selected_name",
-]
 
 VARIABLE = "KAIROS_CLUSTER"
 CONFIG_VARIABLE = "KAIROS_CLUSTER_CONFIG"

@@ -7,8 +7,6 @@ import math
 from collections.abc import Mapping
 from typing import Any, NoReturn
 
-__all__ = ["format_json"]
-
 MAX_DEPTH = 32
 """Maximum nesting of lists and objects in one value. Limits the stack that every reader of the value needs."""
 

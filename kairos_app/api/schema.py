@@ -10,8 +10,6 @@ from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_core.interfaces.job import Activity
 from kairos_core.model import Finding, Role
 
-__all__ = ["activity_document", "machine_document"]
-
 Shape = TypeVar("Shape")
 
 

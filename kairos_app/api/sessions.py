@@ -20,8 +20,6 @@ from kairos_core.errors import ControlError
 from kairos_core.model import Address
 from kairos_core.system import is_root, user_id
 
-__all__ = ["sudo_or_own_uid"]
-
 CODE_LIFETIME = 600.0
 """Seconds for which an unused sign-in link is valid. A session lasts until the API server stops."""
 

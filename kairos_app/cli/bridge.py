@@ -167,7 +167,7 @@ def _listening(run_dir: Path, api: str | None, other: RunningBridge | None, *, i
 
 def _beside_others(config: Config, run_dir: Path, other: RunningBridge | None, agent: LocalAgent | None) -> Config:
     """Print how commands reach this bridge beside an agent or another bridge. Root's second one gets its own name."""
-    from kairos_core.config import plain_hostname
+    from kairos_core.config.hostname import plain_hostname
 
     if other and run_dir == DEFAULT_RUN:
         click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)

@@ -5,8 +5,6 @@ import sys
 
 from kairos_sdk.system.processes import start_detached
 
-__all__ = ["open_browser"]
-
 
 def open_browser(url: str) -> None:
     """Start the browser without waiting for it. Does nothing without a desktop, or under sudo."""

@@ -10,8 +10,6 @@ from kairos_app.cli.progress import Progress
 from kairos_sdk.transfers.meter import REFRESH, TransferMeter
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["DownloadPrinter", "announce_download"]
-
 
 class DownloadPrinter:
     """Prints the progress of a download, unless it is short."""

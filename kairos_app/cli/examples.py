@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-__all__ = ["examples"]
-
 
 def examples(commands: Mapping[str, str], *, note: str = "") -> str:
     """Return the `epilog` of a click command, given each example and what it does. `note` is a paragraph before them.

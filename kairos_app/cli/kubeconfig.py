@@ -22,7 +22,7 @@ from kairos_core.errors import ConfigError, ControlError
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
 
-__all__ = ["fetch_kubeconfig", "kubectl_follows_masters"]
+__all__ = ["fetch_kubeconfig"]
 
 _LOCAL_ONLY = (
     "This kubeconfig follows the live masters, and works on machines that run an agent or a bridge. "

@@ -12,11 +12,9 @@ from typing import Any, TypeVar
 
 import click
 
+from kairos_core.yaml.encoding import decode_text, read_line
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination, parse_destination
-from kairos_sdk.text import decode_text, read_line
-
-__all__ = ["ask_destination", "service_options"]
 
 _Command = TypeVar("_Command", bound=Callable[..., Any])
 

@@ -31,7 +31,7 @@ from kairos_core.yaml.encoding import decode_text
 from kairos_sdk.host.files import create_file
 from kairos_sdk.system.variables import is_content
 
-__all__ = ["preferred_keys", "read_operator_keys"]
+__all__ = ["read_operator_keys"]
 
 VARIABLE = "KAIROS_OPERATOR_KEY"
 SEED_BYTES = 32

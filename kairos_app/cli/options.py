@@ -15,7 +15,7 @@ from kairos_core.errors import ControlError, KairosError
 if TYPE_CHECKING:
     from kairos_app.api.client import ApiClient
 
-__all__ = ["SecretFile", "api_option", "cluster_option", "complete_nodes", "json_option", "watch_option"]
+__all__ = ["api_option", "json_option"]
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""

@@ -14,7 +14,7 @@ import click
 
 from kairos_core.errors import ControlError
 
-__all__ = ["format_columns", "print_json", "print_line", "print_or_save", "printable", "say", "text_beside_json"]
+__all__ = ["printable"]
 
 VERDICT_COLORS = {"ok": "green", "note": "yellow", "wrong": "red"}
 

@@ -44,7 +44,7 @@ class RootlessMember:
         Raises ConfigError.
         """
         from kairos_core.agent.assembly import network_block
-        from kairos_core.config import plain_hostname
+        from kairos_core.config.hostname import plain_hostname
         from kairos_core.registry.registry import load_plugins
 
         # Never the default cluster, because a manifest gives the token away.

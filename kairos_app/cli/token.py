@@ -18,7 +18,7 @@ from kairos_app.cli.progress import WholeSeconds
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token, parse_token
 from kairos_core.model import PeerId
 
-__all__ = ["GET_KUBECONFIG", "INSTALL_STEP", "new_cloud_config", "token_for_nodes"]
+__all__ = ["new_cloud_config"]
 
 INSTALL_STEP = "copy the file to /etc/kairos/kairos.yaml on each machine, and run there: sudo kairos install"
 """The advice that follows a new configuration file, where SSH is not used."""

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kairos_core.runtime.order_preview import OrderPreview
     from kairos_core.trust.signed_orders import OrderBook
 
-__all__ = ["CORE_BUCKETS", "Control", "MachineStatus", "NodeStatus"]
+__all__ = ["Control", "MachineStatus", "NodeStatus"]
 
 NO_KEY = f"this network has no operator key, so it accepts no signed orders. To add one, follow {ADDING_A_KEY}"
 

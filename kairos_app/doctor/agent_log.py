@@ -12,8 +12,6 @@ from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.engine_service import output_lines
 from kairos_sdk.service.supervisor import tail_command
 
-__all__ = ["agent_log"]
-
 
 def agent_log(lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
     """Yield the last lines of this process's log, and new ones with `follow`. Remove secrets with `JobHost.redact`.

@@ -28,14 +28,7 @@ from kairos_core.yaml.composer import compose
 from kairos_core.yaml.tree import Mark, YamlNode, leaves, merge, show_key
 from kairos_core.yaml.verbatim import dump_line
 
-__all__ = [
-    "SettingText",
-    "check_partial_plugins",
-    "combined_list",
-    "read_partial_config",
-    "read_values",
-    "shown_settings",
-]
+__all__ = ["check_partial_plugins"]
 
 
 @dataclass(frozen=True, slots=True)

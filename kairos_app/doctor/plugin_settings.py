@@ -20,7 +20,7 @@ from kairos_core.registry.selection import is_left_out, selected_names
 from kairos_core.system import IS_LINUX
 from kairos_core.yaml.tree import YamlNode, printable
 
-__all__ = ["PluginProblems", "check_plugin_settings"]
+__all__ = ["PluginProblems"]
 
 Documents = Sequence[tuple[str, str]]
 

@@ -17,6 +17,8 @@ from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.health.situation import FEW_SILENT, Situation
 from kairos_core.model import Cause, Command, EngineState, Finding, PeerId, Remedy, Role, Severity
 
+__all__ = ["MachineState"]
+
 NETWORK = "network"
 """The `check` name of the summary."""
 

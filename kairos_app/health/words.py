@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-__all__ = ["machine_words"]
-
 STATES = {"silent": "offline", "idle": "online"}
 """The word for each state that is not shown as its value."""
 

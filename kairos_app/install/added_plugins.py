@@ -14,8 +14,6 @@ from kairos_core.registry.providers import FOR_COMMANDS, Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.version import __version__
 
-__all__ = ["AddedPlugin", "added_plugins", "find_plugins", "is_own"]
-
 _FOR_LAPTOPS = {kind.value for kind in (*FOR_COMMANDS, Kind.ACTIONS)}
 
 

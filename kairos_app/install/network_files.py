@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING
 
 from kairos_core.errors import ConfigError
 from kairos_core.host.damaged_files import is_lines, is_whole, keep_copy, read_copy, read_intact
-from kairos_core.host.files import APPLIED_SETTINGS, sync_to_disk, write_whole
+from kairos_core.host.files import APPLIED_SETTINGS, write_whole
+from kairos_core.system.files import sync_to_disk
 from kairos_core.yaml.encoding import decode_text
 
 if TYPE_CHECKING:

@@ -14,8 +14,6 @@ from kairos_app.install.bundled_plugins import WITH, WITHOUT
 from kairos_core.errors import PluginError
 from kairos_sdk.host.tar_reader import TarLimits, open_tar
 
-__all__ = ["ELF", "MTIME", "Tree", "entries", "pack", "write_copy"]
-
 Tree = dict[str, bytes | PurePosixPath]
 """The content of each file, or the target of each symbolic link, by its path."""
 

@@ -21,8 +21,6 @@ from kairos_core.registry.builtin_names import OWN_PLUGINS
 from kairos_core.registry.loader import plain
 from kairos_core.registry.requirements import applicable, is_met
 
-__all__ = ["pip_command", "pip_variables"]
-
 
 class PluginEnvironment:
     """The Python environment into which pip or uv has installed Kairos."""

@@ -12,8 +12,6 @@ from typing import NoReturn
 from kairos_sdk.host.agent_proxy import restore_environment
 from kairos_sdk.host.oom_score import default_oom_score
 
-__all__ = ["restart_agent"]
-
 RESTART_SIGNAL = getattr(signal, "SIGUSR2", 0)  # Windows lacks it, and has no agent to restart
 """The signal on which an agent shuts down, and then runs its command line again in the same process."""
 

@@ -10,7 +10,7 @@ from kairos_app.install.definition import AgentService, Part, RelayService, Serv
 from kairos_app.install.init_system import Init, OpenRcInit, SystemdInit, find_init, running_init
 from kairos_app.install.installer import Installation
 from kairos_app.install.this_agent import is_service
-from kairos_core.host.files import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.service.definition import MARK, log_file
 from kairos_sdk.service.openrc import Script
 from kairos_sdk.service.systemd import Unit, format_command, quote_word

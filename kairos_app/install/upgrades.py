@@ -10,8 +10,6 @@ from kairos_app.install.this_agent import is_service
 from kairos_app.install.versions import PACKAGED, Versions, build_of, home_of, running_tree
 from kairos_core.errors import ServiceError
 
-__all__ = ["AgentVersions", "describe_installation"]
-
 
 def describe_installation() -> tuple[str, str]:
     """Return how the running agent was installed, and the build of its archive or "".

@@ -16,7 +16,9 @@ from kairos_core.agent.state_directory import DEFAULT_STATE
 from kairos_core.cluster.actions import Spec
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election.rounds import Rules
-from kairos_core.config import P2P, Config, KubeVip, plain_hostname, render_hostname
+from kairos_core.config import Config
+from kairos_core.config.hostname import plain_hostname, render_hostname
+from kairos_core.config.sections import P2P, KubeVip
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Token, parse_token

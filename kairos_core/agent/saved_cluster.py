@@ -22,7 +22,8 @@ from kairos_core.cluster.removal import leave_requests
 from kairos_core.cluster.removal.peer_filter import REMOVED, PeerFilter
 from kairos_core.cluster.view import OrderedState, View
 from kairos_core.cluster.view_builder import Electorate, ViewBuilder
-from kairos_core.config import P2P, Config
+from kairos_core.config import Config
+from kairos_core.config.sections import P2P
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import parse_token

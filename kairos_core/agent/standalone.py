@@ -8,7 +8,8 @@ import secrets
 from dataclasses import replace
 from itertools import count
 
-from kairos_core.config import P2P, Auto, Config, Plugins, Vpn
+from kairos_core.config import Config
+from kairos_core.config.sections import P2P, Auto, Plugins, Vpn
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.registry.providers import Kind

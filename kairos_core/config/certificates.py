@@ -6,8 +6,6 @@ from typing import Annotated, TypeAlias
 
 from kairos_core.settings import After
 
-__all__ = ["PemCertificates"]
-
 MAX_LENGTH = 64_000
 """Characters of such a setting: about 30 certificates. Linux allows 128 kB in one environment variable."""
 

@@ -13,8 +13,6 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
-__all__ = ["databases_in"]
-
 _POSTGRES = ("postgres", "postgresql")
 _ETCD = ("http", "https", "unix", "unixs")
 _OTHERS = ("nats", "jetstream", "sqlite", "litestream", "memory", "t4")

@@ -13,6 +13,8 @@ from typing import Any
 from kairos_core.health.situation import Situation
 from kairos_core.model import Finding, PeerId, Severity
 
+__all__ = ["Connectivity"]
+
 MAX_NAMED = 8
 """Maximum peers of each kind in one entry. Without it, the entries of a network with many NATs grow quadratically."""
 

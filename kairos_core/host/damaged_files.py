@@ -25,8 +25,6 @@ from typing import Any
 from kairos_core.host.files import ends_in_nul_bytes, write_whole
 from kairos_core.system.files import open_private, replace
 
-__all__ = ["is_json", "is_lines", "is_text", "keep_copy", "read_intact", "read_json", "set_aside"]
-
 logger = logging.getLogger(__name__)
 
 SUFFIX = ".kairos-damaged"

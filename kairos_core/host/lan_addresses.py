@@ -15,8 +15,6 @@ from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Address, Attachment
 from kairos_core.system import IS_LINUX
 
-__all__ = ["LanAddress", "default_interface", "lan_addresses", "routed_versions"]
-
 _ELSEWHERE = Address("198.51.100.1", 9)  # in no real network (RFC 5737), so it takes the default route
 _ELSEWHERE_IPV6 = Address("2001:db8::1", 9)  # the same (RFC 3849)
 

@@ -15,8 +15,6 @@ from kairos_core.host import netlink
 from kairos_core.host.netlink_events import until_changed
 from kairos_core.system import IS_LINUX
 
-__all__ = ["has_lan_name", "is_lan_interface"]
-
 _PHYSICAL = frozenset(("", "bond", "team", "vlan", "macvlan", "ipvlan", "dsa", "ipoib"))
 """Hardware, which has no kind, and the kinds that extend hardware. Source: ip-link(8)."""
 

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import ParamSpec, TypeVar
 
-__all__ = ["BackgroundWriter", "finish_in_thread", "uninterrupted"]
+__all__ = ["BackgroundWriter", "finish_in_thread"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -13,8 +13,6 @@ from kairos_core.interfaces.transport import MAX_DATAGRAM, MAX_MESSAGE, Stream, 
 __all__ = [
     "MAX_DATAGRAM",
     "MAX_MESSAGE",
-    "Beacon",
-    "BeaconNames",
     "Discovery",
     "DiscoveryHost",
     "Engine",

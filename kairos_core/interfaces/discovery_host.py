@@ -16,6 +16,8 @@ from typing import Any, TypeAlias
 from kairos_core.errors import NetworkError
 from kairos_core.model import Address, PeerId, Reachability
 
+__all__ = ["ExternalAddressSource", "RelayedAddressSource"]
+
 Receive: TypeAlias = Callable[[bytes, Address], None]
 """A callback that receives a datagram and its source address."""
 

@@ -15,6 +15,8 @@ from typing import Any
 
 from kairos_core.net.port_ranges import PortRanges
 
+__all__ = ["AccessRule"]
+
 NODES = "nodes"
 INTERNET = "internet"
 

@@ -11,7 +11,8 @@ from collections.abc import Mapping
 from ipaddress import ip_address
 from typing import Any
 
-from kairos_core.config import P2P, Config
+from kairos_core.config import Config
+from kairos_core.config.sections import P2P
 from kairos_core.hookspecs import Feature
 from kairos_core.interfaces.job import ReservedPort
 from kairos_core.net.vpn_settings import VpnSettings

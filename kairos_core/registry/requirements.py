@@ -11,8 +11,6 @@ from packaging.version import Version
 
 from kairos_core.version import __version__
 
-__all__ = ["applicable", "is_met", "is_too_old", "walk_requirements"]
-
 
 def applicable(lines: Iterable[str], markers: Mapping[str, str] | None = None) -> Iterator[Requirement]:
     """Yield the valid requirements that apply, with normalized names. `markers` replaces this machine's values."""

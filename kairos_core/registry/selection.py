@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from kairos_core.config import P2P, Config
+from kairos_core.config import Config
+from kairos_core.config.sections import P2P
 from kairos_core.errors import PluginError
 from kairos_core.hookspecs import Feature
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS, RESERVED, feature_of, switches

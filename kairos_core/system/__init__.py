@@ -10,8 +10,6 @@ import sys
 
 from kairos_core.errors import KairosError
 
-__all__ = ["IS_LINUX", "IS_WINDOWS", "is_root", "require_linux", "user_id"]
-
 IS_LINUX: bool = sys.platform == "linux"
 IS_WINDOWS: bool = sys.platform == "win32"
 

@@ -15,7 +15,6 @@ if sys.platform == "win32":
 else:
     import fcntl
 
-__all__ = ["lock", "make_private", "make_private_directory", "open_private", "read_at", "replace", "sync_to_disk"]
 
 READER_TIMEOUT = 2.0
 """Seconds that `replace` waits on Windows, where a file cannot be replaced while a program has it open."""

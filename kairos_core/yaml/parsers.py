@@ -12,8 +12,6 @@ from typing import Any
 import yaml
 from yaml.scanner import Scanner, ScannerError
 
-__all__ = ["yaml_events"]
-
 _LINE_BREAKS = "\r\n\x85\u2028\u2029"
 
 

@@ -17,8 +17,6 @@ from kairos_core.yaml.composer import MAX_NODES
 from kairos_core.yaml.go_scalars import go_scalar
 from kairos_core.yaml.parsers import yaml_events
 
-__all__ = ["as_go_reads", "dump_line", "dump_yaml", "load_verbatim"]
-
 _TAGS = "tag:yaml.org,2002:"
 _TEXT = f"{_TAGS}str"
 _AMBIGUOUS = "!ambiguous"

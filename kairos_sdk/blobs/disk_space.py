@@ -13,8 +13,6 @@ from kairos_core import Engine, Finding, Severity
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import format_size
 
-__all__ = ["DiskCheck", "DiskSpace", "measure_disks", "node_directories"]
-
 CHECK = "disk space"
 
 LOW_SHARE = 0.1

@@ -12,8 +12,6 @@ from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.transfers.retry import MAX_OUTAGE, retry_outages
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["Downloads"]
-
 
 @dataclass(slots=True, eq=False)
 class _Running:

@@ -13,7 +13,8 @@ from typing import Any
 
 import yaml
 
-from kairos_core import Engine, KairosError, load_yaml
+from kairos_core import Engine, KairosError
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.service.arguments import argument_value
 
 DEFAULTS = {"nodefs.available": "10%", "imagefs.available": "15%"}

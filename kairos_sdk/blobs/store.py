@@ -21,7 +21,7 @@ from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory, private
 from kairos_sdk.text import format_size
 
-__all__ = ["Blob", "BlobStore", "spare_space"]
+__all__ = ["Blob", "BlobStore"]
 
 KEEP_UNPINNED = 86400.0
 """Seconds for which a file that is not pinned is kept, complete or not."""

@@ -32,7 +32,7 @@ from kairos_sdk.peers.messages import TIMEOUT, Message, ServiceClient, number, r
 from kairos_sdk.transfers.retry import retry_outages
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["CHUNK", "Blobs", "Download", "LocalError", "MismatchError", "MissingError", "Proof"]
+__all__ = ["Blobs", "Proof"]
 
 CHUNK = 1 << 17
 """Bytes per message. Each must arrive within `messages.TIMEOUT`, which needs 35 kbit/s."""

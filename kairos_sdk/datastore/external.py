@@ -6,8 +6,8 @@ import re
 from pathlib import Path
 
 from kairos_core.errors import EngineError
-from kairos_core.host.files import sync_to_disk
 from kairos_core.kubernetes.objects import ClusterObjects
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.datastore.operations import finish_in_thread
 
 UID_FILE = "kairos-cluster-uid"

@@ -11,8 +11,8 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from kairos_core.errors import EngineError
-from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.datastore import EXTERNAL, Snapshot
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.datastore import etcd, external, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.files import file_digest

@@ -14,8 +14,6 @@ from pathlib import Path
 
 from kairos_sdk.host.loopback import on_loopback
 
-__all__ = ["RefusedError", "call", "encode", "integers", "parts", "stream", "tls_context"]
-
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 
 # The frame types of HTTP/2 (RFC 9113, section 6).

@@ -13,8 +13,6 @@ from pathlib import Path
 from kairos_core.host.files import write_whole
 from kairos_sdk.system.directories import cache_directory
 
-__all__ = ["remember_version", "remembered_version"]
-
 
 def remember_version(network: str, network_id: str, version: str) -> None:
     """Save a cluster's version. With "", the version in its file counts again."""

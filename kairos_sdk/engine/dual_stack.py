@@ -16,8 +16,6 @@ from kairos_sdk.kernel.sysctls import FORWARDING, read_sysctl
 from kairos_sdk.service.definition import MARK, File
 from kairos_sdk.service.installed_files import Disk
 
-__all__ = ["keep_ipv6_default_route"]
-
 SYSCTL_FILE = "/etc/sysctl.d/90-kairos-ipv6.conf"
 
 _INTERFACES = "net/ipv6/conf"

@@ -23,19 +23,6 @@ from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import MARK, Home
 from kairos_sdk.service.installed_files import Disk, under_root
 
-__all__ = [
-    "ADOPTED",
-    "ForeignKubernetes",
-    "Intent",
-    "examine_foreign",
-    "find_foreign",
-    "find_neighbor",
-    "is_self_contained",
-    "refuse_foreign",
-    "refuse_running_neighbor",
-    "wait_while_foreign",
-]
-
 ADOPTED = "/var/lib/kairos/engine_k3s/adopted.json"
 """The k3s engine keeps this file while it runs a k3s that it has taken over with its data."""
 

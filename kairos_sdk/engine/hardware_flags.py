@@ -13,8 +13,6 @@ from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
 
-__all__ = ["HardwareFlags", "kept_flag_reason"]
-
 
 def kept_flag_reason(other_section: str) -> str:
     """Explain a kept flag for `kairos plan`."""

@@ -14,7 +14,7 @@ from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig, wi
 from kairos_core.model import Address, EngineState
 from kairos_sdk.host.loopback import on_loopback
 
-__all__ = ["ElasticIp", "FailureTimer", "ask_kubelet", "ask_server", "server_health"]
+__all__ = ["ElasticIp", "FailureTimer", "ServerHealth", "ask_server", "server_health"]
 
 TRUSTED = 10.0
 """Seconds between a successful check of the elastic IP and the next check."""

@@ -15,10 +15,8 @@ import glob
 import os
 from pathlib import Path
 
-from kairos_core.host.files import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.host.files import file_digest
-
-__all__ = ["current_copy", "draft_path", "put_copy"]
 
 _DIGEST_LENGTH = 12
 

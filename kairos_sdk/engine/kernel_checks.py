@@ -12,7 +12,7 @@ from pathlib import Path
 from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["check_kernel", "installed_modules"]
+__all__ = ["check_kernel"]
 
 CONTROLLERS = ("cpu", "cpuset", "memory", "pids")
 MODULES = {"overlay": "layered container images", "br_netfilter": "services between pods of one node"}

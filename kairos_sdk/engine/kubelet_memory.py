@@ -15,7 +15,7 @@ from typing import Any
 
 import yaml
 
-from kairos_core import load_yaml
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.service.installed_files import Disk
 
 __all__ = ["KubeletOptions"]

@@ -2,8 +2,6 @@
 
 from types import MappingProxyType
 
-__all__ = ["CONTROLLER_LEASE"]
-
 CONTROLLER_LEASE = MappingProxyType({"leader-elect-lease-duration": "12s", "leader-elect-retry-period": "1s"})
 """Flags of kube-controller-manager, without their dashes.
 

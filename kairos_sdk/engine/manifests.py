@@ -7,8 +7,6 @@ from typing import Any
 
 from kairos_core.yaml.verbatim import dump_yaml
 
-__all__ = ["format_manifest"]
-
 
 def format_manifest(objects: Iterable[dict[str, Any]]) -> str:
     """Return objects as YAML documents, with their keys in the given order."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-__all__ = ["lacks_only_pod_network"]
-
 
 def lacks_only_pod_network(node: Mapping[str, Any]) -> bool:
     """Return True if a Node would be Ready if it had a pod network. Pods with `hostNetwork` can run on it.

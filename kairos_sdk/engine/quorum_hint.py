@@ -10,8 +10,6 @@ from pathlib import Path
 from kairos_sdk.datastore.etcd import CLIENT_PORT
 from kairos_sdk.datastore.grpc import call, parts, tls_context
 
-__all__ = ["quorum_hint"]
-
 TIMEOUT = 2.0
 """Seconds for etcd to list its members, which needs no quorum. The engine's status waits for it."""
 

@@ -30,8 +30,6 @@ from kairos_sdk.host.files import file_digest
 from kairos_sdk.system.directories import cache_directory
 from kairos_sdk.text import clean
 
-__all__ = ["CHECKSUMS", "IMAGE_PREFIX", "SUMMARY", "ReleaseDirectory", "Summary", "local_path", "rebuild_directory"]
-
 CHECKSUMS = "SHA256SUMS"
 SUMMARY = "kairos-fetch.json"
 

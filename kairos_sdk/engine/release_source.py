@@ -21,8 +21,6 @@ from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.text import clean
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["LARGEST", "LARGEST_CHECKSUMS", "TIMEOUTS", "LocalFile", "ReleaseSource", "forms_of"]
-
 TIMEOUTS = Timeouts(silence=30.0, total=math.inf, pauses=())
 """The administrator watches the download, and can interrupt or repeat it."""
 

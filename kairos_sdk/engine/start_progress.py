@@ -9,8 +9,6 @@ import re
 
 from kairos_sdk.service.log_parser import without_log_error
 
-__all__ = ["start_step"]
-
 # Agents of every version send these reasons only as text. A text that is not recognized is shown as it is.
 _API_SERVER = re.compile(r"the API server is (unreachable \(|not ready: )")
 _NODE = re.compile(r"the node (\S+) is not Ready in Kubernetes: ")

@@ -6,8 +6,6 @@ from collections.abc import Iterable
 
 from kairos_core.interfaces.upgrade import Upgrader
 
-__all__ = ["refusal_of_members"]
-
 UPGRADE_FIRST = (
     "First upgrade Kubernetes, one minor version at a time, with the Kairos that the machines have now: "
     "kairos upgrade kubernetes VERSION"

@@ -18,7 +18,7 @@ from kairos_sdk.host.data_directory import old_data_behind
 from kairos_sdk.host.mounts import mounts_below
 from kairos_sdk.service.supervisor import run_program
 
-__all__ = ["delete_data", "require_no_mounts", "unmount_below", "unmount_volumes"]
+__all__ = ["delete_data"]
 
 UNMOUNT_TIMEOUT = 30.0
 """Seconds for one `umount`, which may write cached data to a server that no longer answers."""

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from kairos_core.errors import ServiceError
-from kairos_core.host.files import sync_to_disk, write_whole
+from kairos_core.host.files import write_whole
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.nftables import find_nft
@@ -22,8 +23,6 @@ from kairos_sdk.service.detection import InitSystem, running_init_system
 from kairos_sdk.service.installed_files import under_root
 from kairos_sdk.service.openrc import Script
 from kairos_sdk.service.systemd import RELOAD, Unit, format_command
-
-__all__ = ["BootService"]
 
 logger = logging.getLogger(__name__)
 

@@ -20,8 +20,6 @@ from kairos_sdk.host.nftables import Ruleset
 from kairos_sdk.host.ufw import read_ufw
 from kairos_sdk.kernel.events import NFTABLES, Subscription
 
-__all__ = ["FirewallChanges", "check_guest_port"]
-
 UNWATCHED_INTERVAL = 180.0
 """Seconds after which rules count as changed if the kernel does not report their changes, as with iptables-legacy.
 A lower value notices an opened port sooner, but each check starts up to seven programs."""

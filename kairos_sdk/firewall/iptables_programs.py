@@ -15,8 +15,6 @@ from typing import NamedTuple
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.nftables import BUNDLES, NFT_TIMEOUT
 
-__all__ = ["delete_chains"]
-
 
 class SavedRules(NamedTuple):
     """The output of iptables-save. `path` is that variant's iptables, and `command` what a user types to run it."""

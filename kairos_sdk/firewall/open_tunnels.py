@@ -19,8 +19,6 @@ from kairos_sdk.firewall.rules import TUNNEL_PORTS
 from kairos_sdk.host.files import read_or_empty, write_file
 from kairos_sdk.host.listening_ports import bound_udp_ports
 
-__all__ = ["OpenTunnels"]
-
 KEPT_OPEN = "firewall-open-ports"
 """A file in the state directory, with the tunnel ports that were in use when the firewall first covered them."""
 

@@ -22,8 +22,6 @@ from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import delete_table
 
-__all__ = ["BOOT_SERVICE", "CHECK_INTERVAL", "MARKER", "check_interval", "remove_port_filter", "with_interfaces"]
-
 logger = logging.getLogger(__name__)
 
 MARKER = "firewall"

@@ -14,8 +14,6 @@ from kairos_core.model import API_PORT, Inbound
 from kairos_sdk.firewall.rules import POD_INTERFACES
 from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["node_addresses", "purposes_of", "reserved_ports"]
-
 SSH_PORT = 22
 
 _KUBERNETES = (f"{API_PORT}-{API_PORT + 1}/tcp", "10010/tcp", "10248-10250/tcp", "10256-10259/tcp")

@@ -15,8 +15,6 @@ from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import Cause, Command, Finding, FindingKind, Remedy, Severity
 from kairos_sdk.host.nftables import Packet, Passage, Ruleset, first_port, passage
 
-__all__ = ["INSTALL_NFT", "POD_INTERFACES", "TABLE", "PortFilter", "examine_bindings", "format_chains"]
-
 TABLE_NAME = "kairos_firewall"
 TABLE = f"inet {TABLE_NAME}"
 DELETE_TABLE = f"add table {TABLE}\ndelete table {TABLE}\n"

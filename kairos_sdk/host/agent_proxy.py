@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 
-from kairos_core.config import P2P
+from kairos_core.config.sections import P2P
 from kairos_sdk.host.proxy import PROXY_CA
 
 _REPLACED = "KAIROS_BEFORE_PROXY"

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from kairos_core.host.threads import BackgroundWriter, finish_in_thread
 
-__all__ = ["BackgroundWriter", "finish_in_thread", "in_thread"]
+__all__ = ["BackgroundWriter", "finish_in_thread"]
 
 T = TypeVar("T")
 

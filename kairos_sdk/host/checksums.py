@@ -9,8 +9,6 @@ import re
 
 from kairos_core.yaml.encoding import decode_text
 
-__all__ = ["parse_checksum_paths", "parse_checksums"]
-
 _DIGEST = r"(?P<digest>[0-9a-fA-F]{64})"
 _UNTAGGED = re.compile(rf"\\?{_DIGEST}(?:\s+\*?(?P<path>\S.*))?")
 _TAGGED = re.compile(rf"\\?SHA(?:2-)?256 ?\((?P<path>.+)\) ?= ?{_DIGEST}")

@@ -15,8 +15,6 @@ from kairos_core.errors import EngineError, ServiceError
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.host.proxy import proxy_variables
 
-__all__ = ["locate_program"]
-
 START_STOP_TIMEOUT = 120.0
 """Seconds that a start or stop may take. By default systemd gives up on either after 90."""
 

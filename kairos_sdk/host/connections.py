@@ -17,8 +17,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 
 from kairos_core.model import Address
 
-__all__ = ["close_connections"]
-
 logger = logging.getLogger(__name__)
 
 _NETLINK_SOCK_DIAG = 4

@@ -15,11 +15,9 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core.host.files import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree, delete_trees
-
-__all__ = ["DataDirectory", "move_content", "old_data_behind"]
 
 _INSIDE = "kairos"
 """The start of the name of a subdirectory with old data."""

@@ -11,8 +11,6 @@ import os
 import sys
 from pathlib import Path
 
-__all__ = ["write_error"]
-
 _FAULTS = (errno.EROFS, errno.EIO)
 
 

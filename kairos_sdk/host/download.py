@@ -36,8 +36,6 @@ from kairos_sdk.host.proxy import PROXY_CA, proxy_for
 from kairos_sdk.text import has_login
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["DownloadError", "Downloader", "Progress", "Timeouts", "TooLargeError", "tls_context"]
-
 LARGEST_TEXT = 64 << 10
 """Maximum size of a checksum file in bytes; real ones have 300. Stops a wrong URL from filling the memory."""
 

@@ -12,19 +12,6 @@ from pathlib import Path
 
 from kairos_core.system.files import open_private, replace, sync_to_disk
 
-__all__ = [
-    "commit",
-    "create_file",
-    "damaged_path",
-    "file_digest",
-    "list_directory",
-    "make_directory",
-    "private",
-    "read_or_empty",
-    "replacing",
-    "write_file",
-]
-
 
 def make_directory(path: Path) -> None:
     """Create a directory and its missing parents, with mode 0700."""

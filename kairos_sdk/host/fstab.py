@@ -10,8 +10,6 @@ from typing import NamedTuple
 
 from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["FstabEntry", "entries_above", "escaped", "is_mounted"]
-
 FSTAB = Path("/etc/fstab")
 MOUNTS = Path("/proc/self/mounts")
 

@@ -22,7 +22,7 @@ from kairos_sdk.host.oom_score import make_first_victim
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.text import format_size
 
-__all__ = ["MEMORY_TIMEOUT", "HeavyWork", "OutOfMemoryError"]
+__all__ = ["HeavyWork"]
 
 MEMORY_TIMEOUT = 300.0
 """Seconds that work waits for memory. A longer wait outlasts longer peaks, but delays the report of a failure."""

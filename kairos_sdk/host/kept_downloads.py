@@ -14,8 +14,6 @@ from kairos_core.system.files import lock, open_private
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.directories import cache_directory
 
-__all__ = ["download_directory"]
-
 MAX_KEPT = 3
 """Directories of other downloads that stay when a download starts."""
 

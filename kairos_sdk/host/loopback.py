@@ -9,8 +9,6 @@ import errno
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-__all__ = ["on_loopback"]
-
 _Result = TypeVar("_Result")
 
 _NO_LISTENER = (errno.ECONNREFUSED, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)

@@ -12,8 +12,6 @@ from pathlib import Path
 
 from kairos_sdk.host.files import read_or_empty
 
-__all__ = ["available_memory"]
-
 
 def available_memory(root: Path = Path("/")) -> int | None:
     """Return the bytes that a new child process can use without swapping, or None if the system does not tell.

@@ -7,8 +7,6 @@ import re
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-__all__ = ["Mount", "mounts_below", "mounts_of"]
-
 _ESCAPE = re.compile(rb"\\([0-3][0-7]{2})")
 
 

@@ -17,8 +17,6 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
-__all__ = ["find_nft"]
-
 NFT_TIMEOUT = 5.0
 """Timeout in seconds for running nft."""
 

@@ -13,8 +13,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-__all__ = ["default_oom_score", "protect_from_oom"]
-
 DEFAULT = 0
 
 FIRST_VICTIM = 1000

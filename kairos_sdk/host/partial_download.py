@@ -15,8 +15,6 @@ from pathlib import Path
 from kairos_core.errors import EngineError
 from kairos_core.system.files import lock, open_private
 
-__all__ = ["InvalidReleaseError", "check_disk_space"]
-
 _RANGE = re.compile(r"bytes (\d+)-\d+/(?:\d+|\*)\Z")
 
 

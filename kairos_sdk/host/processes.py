@@ -14,8 +14,6 @@ from typing import Any, TypeVar
 from kairos_core.host.threads import uninterrupted
 from kairos_sdk.host.oom_score import default_oom_score
 
-__all__ = ["child_process", "uninterrupted"]
-
 KILL_TIMEOUT = 30.0
 """Seconds to wait for a killed process. One that takes longer is blocked in the kernel."""
 

@@ -21,8 +21,6 @@ from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.text import has_login
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["NAMESPACE", "Release"]
-
 NAMESPACE = "kairos-release"
 """Keeps a signature that the same key made for another purpose from being accepted."""
 

@@ -9,8 +9,6 @@ from typing import IO, Any, NoReturn, cast
 
 from kairos_sdk.text import format_size
 
-__all__ = ["TarLimits", "open_tar"]
-
 MAX_EXTENSION = 8192
 """Bytes of a long name or of a pax header: twice the longest path of Linux."""
 

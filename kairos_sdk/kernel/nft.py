@@ -15,8 +15,6 @@ from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.host.processes import child_process
 from kairos_sdk.kernel.events import NFTABLES, Subscription, transactions
 
-__all__ = ["delete_table", "remove_table", "run_nft"]
-
 NFT_TIMEOUT = 20.0
 """Seconds after which nft is killed."""
 

@@ -10,8 +10,6 @@ from typing import Any
 from kairos_core.host.netlink import Interface, Ip, Route, Rule
 from kairos_core.net.prefixes import Prefix
 
-__all__ = ["DesiredLink", "DesiredState"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DesiredLink:

@@ -12,8 +12,6 @@ from pathlib import Path
 from kairos_core.host.netlink import MAIN_TABLE
 from kairos_sdk.kernel.state import DesiredState, ObservedState, Sysctl
 
-__all__ = ["has_ipv6"]
-
 FORWARDING = {4: "net/ipv4/ip_forward", 6: "net/ipv6/conf/all/forwarding"}
 DISABLE_IPV6 = "net/ipv6/conf/{}/disable_ipv6"
 RP_FILTER = "net/ipv4/conf/{}/rp_filter"

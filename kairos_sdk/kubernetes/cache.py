@@ -16,7 +16,7 @@ from kairos_sdk.kubernetes.client import Follower, KubernetesClient, Object, Sco
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.text import clean
 
-__all__ = ["FAILING_AFTER", "Cache", "Query", "cache_of", "findings_of"]
+__all__ = ["Cache", "Query", "cache_of", "findings_of"]
 
 FAILING_AFTER = 15.0
 """Seconds for which a list must fail to be a finding. An API server that restarts is back sooner."""

@@ -17,25 +17,15 @@ from kairos_core.kubernetes.api_requests import (
     NAMES,
     AnswerTooLargeError,
     SlowAnswerError,
-    open_request,
     read_events,
     request_stream,
 )
 from kairos_core.kubernetes.connections import reconnect
-from kairos_core.kubernetes.credentials import Credentials, read_kubeconfig
-from kairos_core.kubernetes.objects import JSON, MANAGED_BY, ClusterObjects, Object, kind_of, path_of, resource_of
+from kairos_core.kubernetes.credentials import Credentials
+from kairos_core.kubernetes.objects import JSON, ClusterObjects, Object, kind_of, path_of, resource_of
 from kairos_sdk.kubernetes.tables import Listing, Table, key_of
 
-__all__ = [
-    "MANAGED_BY",
-    "Credentials",
-    "KubernetesClient",
-    "Object",
-    "Watch",
-    "open_request",
-    "read_kubeconfig",
-    "reconnect",
-]
+__all__ = ["Credentials", "KubernetesClient", "Object", "Watch", "reconnect"]
 
 PAGE = 100
 """Objects per request. A higher value needs fewer requests and more memory; an answer may have 8 MiB."""

@@ -13,8 +13,6 @@ from kairos_core.kubernetes.objects import Object
 from kairos_sdk.kubernetes.scheduling import matches_labels
 from kairos_sdk.kubernetes.tables import key_of
 
-__all__ = ["IGNORING_BUDGETS", "MAX_LINES", "UNKNOWN_BUDGETS", "describe_obstacles", "is_drained"]
-
 LONG_GRACE_PERIOD = 120
 """Seconds above which a plan names a pod's grace period."""
 

@@ -22,7 +22,6 @@ from kairos_core.model import Address
 if TYPE_CHECKING:
     from kairos_sdk.kubernetes.client import KubernetesClient
 
-__all__ = ["read_from_pod", "run_in_pod"]
 
 PROTOCOLS = ("v5.channel.k8s.io", "v4.channel.k8s.io")
 """An API server may have version 5 turned off. Versions before 4 do not report the exit code."""

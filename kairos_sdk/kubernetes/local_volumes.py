@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
-__all__ = ["nodes_of"]
-
 _HOST_NAME = "kubernetes.io/hostname"
 
 

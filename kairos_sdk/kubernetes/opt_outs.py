@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["is_opt_out"]
-
 
 def is_opt_out(value: str | None) -> bool:
     """Return True if an annotation's value is "false", "no" or "off", in any case."""

@@ -18,17 +18,6 @@ from kairos_core.kubernetes.objects import MANAGED_BY, ClusterObjects, Object, h
 from kairos_core.registry.builtin_names import ENGINE_FIELD_MANAGERS
 from kairos_sdk.text import clean
 
-__all__ = [
-    "Attempts",
-    "FieldConflictError",
-    "Reverts",
-    "disown",
-    "is_engine",
-    "managers_of",
-    "tool_of_field",
-    "tool_of_object",
-]
-
 MAX_ATTEMPTS = 5
 """Changes in a row that do not last. After that many, something else has the last word."""
 

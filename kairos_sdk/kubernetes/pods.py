@@ -13,7 +13,7 @@ from typing import NamedTuple
 from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.text import clean
 
-__all__ = ["Pod", "Template", "Trouble", "owner_of", "read_pod", "words_of"]
+__all__ = ["Pod", "Template", "Trouble"]
 
 MAX_CLAIMS = 64
 """Claims of one pod. Each change of the pod costs work for each of them."""

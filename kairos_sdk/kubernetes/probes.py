@@ -9,17 +9,6 @@ from collections.abc import Mapping
 from shlex import quote
 from typing import Any, TypeVar
 
-__all__ = [
-    "REQUEST_TIMEOUT",
-    "dns_probe",
-    "fetch_command",
-    "ingress_probe",
-    "page_probe",
-    "read_results",
-    "script_of",
-    "server_container",
-]
-
 REQUEST_TIMEOUT = 3
 """Seconds that a pod waits for one response."""
 

@@ -13,8 +13,6 @@ from kairos_core.kubernetes.api_requests import SlowAnswerError
 from kairos_core.kubernetes.objects import JSON, Object
 from kairos_sdk.kubernetes.client import KubernetesClient
 
-__all__ = ["RetryingClient", "retry_request"]
-
 RETRY_TIME = 60.0
 """Seconds for which the API server may be unavailable, as while it restarts, or while another master takes over."""
 

@@ -15,8 +15,6 @@ from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.resources import amounts_of, is_sidecar, requests_of
 from kairos_sdk.text import clean
 
-__all__ = ["may_run", "needed_devices", "offered_devices"]
-
 _CORDON = {"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}
 _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _ANY_ADDRESS = "0.0.0.0"  # noqa: S104 - nothing listens here

@@ -10,7 +10,7 @@ from typing import Generic, TypeVar
 from kairos_core.kubernetes.objects import Object
 from kairos_sdk.text import clean
 
-__all__ = ["Table", "key_of"]
+__all__ = ["Table"]
 
 T = TypeVar("T")
 

@@ -18,7 +18,7 @@ from kairos_sdk.kubernetes.pods import (
     words_of,
 )
 
-__all__ = ["Use", "Workload", "pod_as_workload", "read_workload"]
+__all__ = ["Use", "Workload"]
 
 KINDS = {
     "Deployment": "apps/v1/Deployment",

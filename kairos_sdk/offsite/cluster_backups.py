@@ -7,8 +7,6 @@ from typing import NamedTuple
 from kairos_sdk.offsite.index import IndexKey, read_index
 from kairos_sdk.offsite.store import Store
 
-__all__ = ["ClusterBackup", "read_cluster_backups"]
-
 
 class ClusterBackup(NamedTuple):
     """The Unix time of a backup, and the network that has taken it."""

@@ -13,8 +13,6 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.text import clean, has_login
 
-__all__ = ["Destination", "parse_destination"]
-
 _SCHEME = "s3://"
 _EXAMPLE = "s3://BUCKET/PREFIX --endpoint https://HOST"
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{1,61}[A-Za-z0-9]")

@@ -16,8 +16,6 @@ from kairos_sdk.host.fstab import entries_above, is_mounted
 from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.pacing import Pacer
 
-__all__ = ["require_mounted"]
-
 _DRAFT = ".draft-"
 
 _CANNOT_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOENT)

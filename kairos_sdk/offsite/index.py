@@ -30,17 +30,6 @@ from kairos_sdk.offsite.store import Store, StoredFile, is_valid_name
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.text import clean
 
-__all__ = [
-    "Index",
-    "IndexKey",
-    "IndexSearch",
-    "cluster_directory",
-    "delete_old_indexes",
-    "list_clusters",
-    "read_index",
-    "write_index",
-]
-
 MAX_SIZE = 64 * 1024 * 1024
 """Bytes in an index. That is about 300,000 files, or 5 TB of volumes."""
 

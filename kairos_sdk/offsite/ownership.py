@@ -22,8 +22,6 @@ from kairos_sdk.offsite.cluster_backups import read_cluster_backups
 from kairos_sdk.offsite.index import IndexKey, cluster_directory, list_clusters
 from kairos_sdk.offsite.store import Store
 
-__all__ = ["claim_copy", "network_of", "require_copy"]
-
 
 def network_of(host: JobHost) -> str:
     """Return the name of a machine's network, which is also the `scope` of its backups. No rotation changes it."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-__all__ = ["DAILY", "WEEKLY", "retained"]
-
 DAILY = 7
 """The last backup of each of this many days is kept. Only days that have a backup count."""
 

@@ -28,8 +28,6 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.text import clean
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["DamagedFileError", "Store", "StoredFile", "is_valid_name"]
-
 STALL_TIMEOUT = 600.0
 """Seconds without progress after which a request fails. A slow disk needs minutes to flush a large file."""
 

@@ -23,8 +23,6 @@ from typing import Any
 from kairos_core.model import PeerId
 from kairos_sdk.offsite_settings import OffsiteSettings
 
-__all__ = ["back_position", "choose_writer", "front_position", "setup_id"]
-
 Entries = Mapping[PeerId, Mapping[str, Any]]
 
 

@@ -17,17 +17,6 @@ from kairos_core.net.vpn_settings import VpnSettings
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.overlay.entries import VPN_TOPIC
 
-__all__ = [
-    "PSK_PURPOSE",
-    "check_net_admin",
-    "check_pool",
-    "check_vpn_port",
-    "last_port",
-    "lease_address",
-    "preview_attachment",
-    "require_free_pool",
-]
-
 PSK_PURPOSE = "vpn psk"
 """The label under which the network's pre-shared key is derived from the token."""
 

@@ -19,8 +19,6 @@ from kairos_core.model import Address
 from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.pods import NO_PODS, PodPrefixes, parse_pod_prefixes
 
-__all__ = ["RECORD_VERSION", "VPN_TOPIC", "VpnEntry", "parse_entry", "read_ip_versions"]
-
 VPN_TOPIC = "vpn"
 RECORD_VERSION = 2
 """The version of net_vpn's record format. A peer that publishes another version, or none, gets plain WireGuard."""

@@ -12,8 +12,6 @@ from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState, Sysctl
 from kairos_sdk.kernel.sysctls import FORWARDING, read_sysctl
 
-__all__ = ["FLANNEL", "RP_FILTER", "read_sources", "want_forwarding", "want_loose_reverse_path"]
-
 FLANNEL = "flannel"
 """The name prefix of flannel's interfaces."""
 

@@ -26,21 +26,6 @@ from kairos_core.net.guest_access import GuestAccess, read_guests
 from kairos_sdk.overlay.entries import KEY_SIZE
 from kairos_sdk.overlay.topology import RosterView
 
-__all__ = [
-    "GUESTS_TOPIC",
-    "MAX_DISMISSED",
-    "MAX_GUESTS",
-    "NAME",
-    "AdmittedGuest",
-    "Guest",
-    "add_to_view",
-    "admitted_guests",
-    "dismissed",
-    "guest_psk",
-    "parse_guest",
-    "parse_guests",
-]
-
 GUESTS_TOPIC = "vpn-peers"
 MAX_GUESTS = 64
 """Guests that one node may add. This many fit into a ledger entry (16 KiB), and it limits every node's peer table."""

@@ -9,8 +9,6 @@ from kairos_core.net.prefixes import read_prefixes
 from kairos_sdk.overlay.entries import read_ip_versions, versions_of
 from kairos_sdk.overlay.lan import Lan
 
-__all__ = ["ADD_IP_VERSION", "describe_missing_version", "ip_version_fields", "keys_without_common_version"]
-
 ADD_IP_VERSION = "give one side both IP versions, or add a node or a relay that has both"
 
 MAX_NAMED = 5

@@ -10,8 +10,6 @@ from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.net.vpn_settings import SHORTEST_PREFIX
 
-__all__ = ["Lan", "read_lan"]
-
 
 @dataclass(frozen=True, slots=True)
 class Lan:

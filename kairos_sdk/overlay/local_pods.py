@@ -17,8 +17,6 @@ from kairos_core.net.prefixes import ConnectedNetwork, read_prefixes
 from kairos_sdk.overlay.entries import VPN_TOPIC
 from kairos_sdk.overlay.pods import NO_PODS, PodPrefixes, parse_pod_prefixes
 
-__all__ = ["LocalPods"]
-
 ROUTE_DELAY = 3.0
 """Seconds between publishing this node's pod networks and routing pod traffic into the VPN. A peer drops packets from
 this node's pods until it has read the entry, so flannel's tunnel carries them meanwhile."""

@@ -16,8 +16,6 @@ from typing import Any
 from kairos_core.model import PeerId
 from kairos_core.net.prefixes import Prefix, is_within, read_prefixes
 
-__all__ = ["PodAssignment", "halves"]
-
 MAX_SHARES = 4
 """Pod networks accepted from one node; Kubernetes assigns one for IPv4 and one for IPv6. The limit keeps one entry from
 filling every node's routing table."""

@@ -16,8 +16,6 @@ from kairos_core.model import PeerId
 from kairos_core.net.prefixes import NEVER_ROUTED, Prefix, is_within
 from kairos_core.net.vpn_settings import DEFAULT_ROUTES, MAX_ROUTES, SHORTEST_PREFIX
 
-__all__ = ["MAX_OFFERED", "SubnetAssignment"]
-
 MAX_ACCEPTED = 1024
 """Prefixes accepted from all nodes together. Each is a route, which costs the kernel 200 bytes and the agent 20 us."""
 MAX_OFFERED = 4096

@@ -28,17 +28,6 @@ from kairos_sdk.overlay.subnets import (
 )
 from kairos_sdk.overlay.ula import ula_address
 
-__all__ = [
-    "ROUTED_KEEPALIVE",
-    "Ip",
-    "RosterView",
-    "RoutePolicy",
-    "Topology",
-    "VpnPeer",
-    "parse_address",
-    "read_topology",
-]
-
 Ip: TypeAlias = IPv4Address | IPv6Address
 
 ROUTED_KEEPALIVE = 15

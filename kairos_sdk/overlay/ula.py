@@ -9,8 +9,6 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address, IPv6Address, IPv6Network
 
-__all__ = ["ULA_PURPOSE", "ula_address", "ula_subnet"]
-
 ULA_PURPOSE = "vpn ula"
 """The label under which the prefix's secret is derived from the token. The 40 public bits do not reveal the token."""
 

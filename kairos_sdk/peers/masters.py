@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
-from kairos_core import JobHost, KairosError, PeerId, safe_name
+from kairos_core import JobHost, KairosError, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_sdk.errors import OperationError
 
 __all__ = ["ask_a_master"]

@@ -20,7 +20,7 @@ from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Strea
 from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.text import clean
 
-__all__ = ["TIMEOUT", "Message", "ServiceClient", "answer", "number", "receive", "receive_bytes", "send"]
+__all__ = ["Message", "ServiceClient", "answer", "number"]
 
 Message: TypeAlias = Mapping[str, Any]
 

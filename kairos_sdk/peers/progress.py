@@ -8,8 +8,6 @@ from kairos_core import PeerId, TransportError
 from kairos_sdk.peers.messages import Message, ServiceClient
 from kairos_sdk.transfers.watch import TransferState
 
-__all__ = ["ask_progress"]
-
 ANSWER_TIME = 5.0
 """Seconds to wait for the answer. The command that has asked prints nothing meanwhile."""
 

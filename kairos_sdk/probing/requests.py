@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from kairos_core.model import PeerId
 from kairos_sdk.probing.wire import MEMBER_ID, PORTS
 
-__all__ = ["Offer", "Request", "encode_request", "is_public", "member_id", "read_requests"]
+__all__ = ["Offer", "Request"]
 
 MAX_WANTED = 16
 """Hosts that one request names."""

@@ -12,7 +12,7 @@ from functools import cached_property
 
 from kairos_sdk.probing.requests import Request
 
-__all__ = ["GRACE", "PUNCH_TIME", "Durations", "View"]
+__all__ = ["View"]
 
 GRACE = 2.0
 """Seconds without a direct path before probing starts. An open port answers sooner, and a site agrees on a listener."""

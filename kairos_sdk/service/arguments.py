@@ -10,7 +10,7 @@ from typing import Any, TypeVar, cast
 
 from kairos_core.settings import SecretStr, Settings
 
-__all__ = ["Argument", "CommandLine", "argument_value", "encode_arguments", "with_arguments"]
+__all__ = ["encode_arguments", "with_arguments"]
 
 _S = TypeVar("_S", bound=Settings)
 _OF_SERVICES = ("enabled", "env", "args", "replace_env", "replace_args")

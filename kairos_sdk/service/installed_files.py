@@ -24,7 +24,7 @@ from kairos_sdk.host.files import read_or_empty, replacing
 from kairos_sdk.service.definition import MARK, File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
 
-__all__ = ["Disk", "DiskState", "aside_path"]
+__all__ = ["Disk", "DiskState"]
 
 RESTORED_DATA = "restored-data.json"
 """The file of `RestoreCheck` in an engine's state directory."""

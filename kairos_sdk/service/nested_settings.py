@@ -12,7 +12,7 @@ from kairos_core.interfaces.cluster_settings import ClusterSetting, ClusterSetti
 from kairos_core.settings import SecretStr
 from kairos_core.yaml.tree import nested_form
 
-__all__ = ["NestedSettings", "dotted_keys", "leaves_of", "shown_value", "value_at"]
+__all__ = ["NestedSettings", "leaves_of", "shown_value"]
 
 
 class NestedSettings(ClusterSettings):

@@ -14,7 +14,7 @@ from kairos_sdk.host.proxy import PROXY_CA
 from kairos_sdk.service.definition import File, Service
 from kairos_sdk.service.environment import environment_with_proxy, format_environment
 
-__all__ = ["Supervisor", "complete_program", "read_tail", "run_program"]
+__all__ = ["Supervisor", "run_program"]
 
 LOG_TAIL = 64 * 1024
 """Bytes at the end of a log that are searched for an error. More finds older causes, but slows each status."""

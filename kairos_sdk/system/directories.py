@@ -14,8 +14,6 @@ from pathlib import Path
 
 from kairos_core.system import IS_WINDOWS, is_root, user_id
 
-__all__ = ["cache_directory", "config_directory", "home_directory", "runtime_directory", "state_directory"]
-
 
 def home_directory() -> Path:
     """Return the home directory, or /nonexistent for a user who has none, as in some containers."""

@@ -14,7 +14,6 @@ if sys.platform == "win32":
 else:
     _new_loop = None
 
-__all__ = ["on_signals", "run"]
 
 MAX_THREADS = 64
 """The most threads of `asyncio.to_thread`; each starts only when all others are busy. Python's limit is 5 on one core,

@@ -8,8 +8,6 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import IO, Any
 
-__all__ = ["seconds_since_boot", "start_detached"]
-
 
 def start_detached(
     command: Sequence[str], output: IO[Any] | int = subprocess.DEVNULL, environment: Mapping[str, str] | None = None

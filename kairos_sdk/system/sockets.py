@@ -9,8 +9,6 @@ import struct
 import sys
 from contextlib import suppress
 
-__all__ = ["keep_alive", "limit_unacknowledged", "list_ports_command", "reuse_address"]
-
 _TCP_RXT_CONNDROPTIME = 0x80  # macOS' netinet/tcp.h
 _TCP_MAXRT = 5  # Windows' ws2ipdef.h
 

@@ -16,8 +16,6 @@ import time
 
 from kairos_sdk.system.delay_control import DelayControl
 
-__all__ = ["TcpPacer"]
-
 LAN_ROUND_TRIP = 0.001
 """Seconds. A connection that has answered faster crosses no modem."""
 

@@ -6,8 +6,6 @@ import os
 import re
 from collections.abc import Iterable
 
-__all__ = ["is_content", "variables_to_save"]
-
 _CONTENT = re.compile(
     r"""
     \S\s*[\r\n]\s*\S          # several lines

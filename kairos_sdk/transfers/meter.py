@@ -8,7 +8,7 @@ from collections import deque
 
 from kairos_sdk.text import format_size
 
-__all__ = ["REFRESH", "WAITING", "TransferMeter"]
+__all__ = ["TransferMeter"]
 
 WAITING = "waiting for the connection"
 """The progress text during an outage."""

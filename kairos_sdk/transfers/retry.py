@@ -14,7 +14,7 @@ from typing import TypeVar
 from kairos_core import KairosError
 from kairos_sdk.errors import is_outage
 
-__all__ = ["MAX_OUTAGE", "StallTimer", "retry_outages"]
+__all__ = ["retry_outages"]
 
 MAX_OUTAGE = 900.0
 """Seconds without progress after which a transfer gives up. A higher value reports a dead peer later."""

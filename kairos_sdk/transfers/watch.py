@@ -12,7 +12,7 @@ from kairos_core import KairosError
 from kairos_sdk.text import clean
 from kairos_sdk.transfers.meter import REFRESH, TransferMeter
 
-__all__ = ["TransferState", "TransferWatch"]
+__all__ = ["TransferState"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -11,9 +11,9 @@ from click.testing import CliRunner
 
 from kairos_app.api import client as client_module
 from kairos_app.api import retries
-from kairos_app.api.client import ApiClient, InterruptionError, NoAnswerError, retry_read, without_retries
-from kairos_app.api.client_errors import AgentError, HungAgentError
-from kairos_app.api.retries import with_retries
+from kairos_app.api.client import ApiClient, NoAnswerError
+from kairos_app.api.client_errors import AgentError, HungAgentError, InterruptionError
+from kairos_app.api.retries import retry_read, with_retries, without_retries
 from kairos_app.cli.options import api_option
 from kairos_core import ControlError
 from kairos_testing.ports import free_port

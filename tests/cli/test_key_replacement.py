@@ -10,7 +10,8 @@ from kairos_app.cli.configuration.renew_config import config_for_rebuild, config
 from kairos_app.cli.operator_key import format_phrase, preferred_keys, read_operator_keys, successor_of
 from kairos_app.cli.security.operator import operator
 from kairos_app.doctor.config_summary import summarize_config
-from kairos_core import ConfigError, Identity, PeerId, load_yaml
+from kairos_core import ConfigError, Identity, PeerId
+from kairos_core.yaml.parsers import load_yaml
 from kairos_testing.agents import Network
 
 KEY = Identity(b"n" * 32).peer_id

@@ -8,11 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core import SecretStr
-from kairos_core.cluster.controller import TURN, Actions, DurableState, LocalState, Spec, reconcile
-from kairos_core.cluster.durable_state import ClusterTokens
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.controller import TURN, reconcile
+from kairos_core.cluster.durable_state import ClusterTokens, DurableState
 from kairos_core.cluster.election.paxos import Ballots, Decision
 from kairos_core.cluster.election.rounds import Moment, Rules
 from kairos_core.cluster.joining.join_token_versions import JoinToken
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.view import ApiServer, NodeEntry, Report, View
 from kairos_core.cluster.view_builder import read_view
 from kairos_core.ledger.entry import Entry, pack

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_core import unknown_name_message
+from kairos_core.cluster.machine_names import unknown_name_message
 
 
 @pytest.mark.parametrize(

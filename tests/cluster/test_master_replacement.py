@@ -5,10 +5,13 @@ from dataclasses import replace
 import pytest
 
 from kairos_core import SecretStr
-from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec, reconcile
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.controller import reconcile
+from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election.paxos import Ballots, Decision
 from kairos_core.cluster.election.rounds import Moment, Rules
 from kairos_core.cluster.joining.join_token_versions import JoinToken
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import ApiServer, Departure, NodeEntry, RemovalStatus, Report, View
 from kairos_core.model import Attachment, EngineState, EngineStatus, PeerId, Role

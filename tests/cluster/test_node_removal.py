@@ -5,10 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec, reconcile
-from kairos_core.cluster.durable_state import Leaving
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.controller import reconcile
+from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.election.paxos import Ballots, Decision
 from kairos_core.cluster.election.rounds import Moment, Rules
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.masters.roles import Assignment, assigned, ha_masters
 from kairos_core.cluster.removal.node_removal import NodeRemoval
 from kairos_core.cluster.view import ApiServer, Departure, NodeEntry, RemovalStatus, Report, View

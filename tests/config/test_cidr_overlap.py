@@ -5,8 +5,9 @@ from ipaddress import ip_network
 import pytest
 from kairos_engine_k0s.settings import ControllerSettings
 
-from kairos_core.config import P2P, Config, Plugins, parse_config
+from kairos_core.config import Config, parse_config
 from kairos_core.config.cidr_overlap import kubernetes_ranges
+from kairos_core.config.sections import P2P, Plugins
 from kairos_core.settings import SecretStr
 
 

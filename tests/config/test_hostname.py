@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core.config import parse_config, render_hostname
+from kairos_core.config import parse_config
+from kairos_core.config.hostname import render_hostname
 from kairos_core.errors import ConfigError
 
 MACHINE_ID = "4C4c4544001234567890abcdef012345"

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 from pydantic import BaseModel, ConfigDict, Field, SecretStr, field_validator
 
-from kairos_core.config import P2P, Config, parse_config
+from kairos_core.config import Config, parse_config
+from kairos_core.config.sections import P2P
 from kairos_core.errors import ConfigError
 from kairos_core.model import Address, Role
 from kairos_core.settings import Settings, setting

@@ -7,7 +7,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from kairos_core.config import config_schema
+from kairos_app.cli.configuration.config_schema import config_schema
 from kairos_core.registry.registry import load_plugins
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "configuration.md"

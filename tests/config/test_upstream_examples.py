@@ -1,6 +1,7 @@
 """Every example in the upstream Kairos documentation parses, with real values for its placeholders."""
 
-from kairos_core.config import Config, parse_config, render_hostname
+from kairos_core.config import Config, parse_config
+from kairos_core.config.hostname import render_hostname
 
 
 def read(text: str) -> Config:

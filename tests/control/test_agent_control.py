@@ -12,8 +12,9 @@ from kairos_app.control.elastic_ip import is_at_other_site
 from kairos_app.control.node_report import figures
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_core.agent.agent import Node
-from kairos_core.cluster.controller import Actions, LocalState
+from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.view import Report, View
 from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity

@@ -6,9 +6,11 @@ import pytest
 
 from kairos_app.health.cluster_checks import ClusterFacts, examine
 from kairos_app.health.summary import judge
-from kairos_core.cluster.controller import Actions, DurableState, LocalState, Spec
+from kairos_core.cluster.actions import Actions, Spec
+from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
 from kairos_core.cluster.election.rounds import Rules, largest_needed_to_start
+from kairos_core.cluster.local_state import LocalState
 from kairos_core.cluster.view import NodeEntry, OrderedState, RemovalStatus, Report, View
 from kairos_core.model import Finding, PeerId, Role, Severity
 

@@ -13,14 +13,14 @@ from kairos_app.install.deployed_files import repair_deployed_files
 from kairos_app.install.installed_files import ServiceFiles
 from kairos_app.install.network_files import enter_network, files_network, with_applied
 from kairos_app.install.trial import Trial, TrialStep, watched
-from kairos_core import APPLIED_SETTINGS, ConfigError, EngineError, Identity, StoreError
+from kairos_core import ConfigError, EngineError, Identity, StoreError
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.state_files import agent_files
 from kairos_core.cluster.durable_state import DurableState, Leaving
 from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, VoterRegister
 from kairos_core.cluster.generations.age import Uptime
 from kairos_core.host.damaged_files import MAX_KEPT, damaged_files, delete_old_ledgers, keep_copy, read_json
-from kairos_core.host.files import read_documents
+from kairos_core.host.files import APPLIED_SETTINGS, read_documents
 from kairos_sdk.service.definition import MARK, File, Home
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.disks import DAMAGES

@@ -1,6 +1,6 @@
 import pytest
 
-from kairos_core import is_lan_interface
+from kairos_core.host.lan_interfaces import is_lan_interface
 
 
 @pytest.mark.parametrize(

@@ -16,9 +16,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from kairos_core import InterfaceAddress, interface_addresses, is_lan_interface, netlink
+from kairos_core import InterfaceAddress, interface_addresses, netlink
 from kairos_core.host import netlink_events, netlink_requests
 from kairos_core.host.lan_addresses import lan_addresses
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.host.netlink_events import cached_reads
 from kairos_sdk.firewall.guest_port import FirewallChanges, check_guest_port
 from kairos_sdk.kernel.nft import run_nft

@@ -15,11 +15,12 @@ from kairos_app.cli.configuration.config import config
 from kairos_app.install import network_files
 from kairos_app.install.network_files import FILES, network_name, with_applied
 from kairos_app.install.trial import Trial
-from kairos_core import APPLIED_SETTINGS, Identity
+from kairos_core import Identity
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import Terms, format_token, new_token
 from kairos_core.errors import StoreError
+from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_core.registry.registry import load_plugins
 
 PLUGINS = load_plugins()

@@ -10,7 +10,8 @@ from subprocess import PIPE
 
 import pytest
 
-from kairos_sdk.host.processes import child_process, uninterrupted
+from kairos_core.host.threads import uninterrupted
+from kairos_sdk.host.processes import child_process
 
 DEADLINE = 30
 STUBBORN = "trap '' TERM; echo ready; exec sleep 100"

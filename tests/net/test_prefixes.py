@@ -7,7 +7,8 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core import Prefix, Prefixes, is_within
+from kairos_core import Prefix
+from kairos_core.net.prefixes import Prefixes, is_within
 
 
 def longest(entries: dict[Prefix, int], address: IPv4Address | IPv6Address) -> int | None:

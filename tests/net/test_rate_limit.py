@@ -5,7 +5,7 @@ import math
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core import RateLimiter
+from kairos_core.net.rate_limit import RateLimiter
 
 
 def test_the_rate_limiter_allows_each_key_a_burst_and_then_a_steady_rate() -> None:

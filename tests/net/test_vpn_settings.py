@@ -6,7 +6,8 @@ from typing import Any
 import pytest
 from pydantic import TypeAdapter, ValidationError
 
-from kairos_core import DEFAULT_ROUTES, VpnSettings
+from kairos_core import VpnSettings
+from kairos_core.net.vpn_settings import DEFAULT_ROUTES
 
 
 def test_by_default_a_node_leases_any_address_from_the_default_pool() -> None:

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core import MAX_ROUTES, Address
+from kairos_core import Address
+from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.entries import MAX_ENTRY_HOSTS, MAX_ENTRY_SEEN, parse_entry
 from kairos_sdk.overlay.pods import MAX_SHARES
 

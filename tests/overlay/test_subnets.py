@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kairos_core import DEFAULT_ROUTES, MAX_ROUTES, PeerId, Prefix
+from kairos_core import PeerId, Prefix
+from kairos_core.net.vpn_settings import DEFAULT_ROUTES, MAX_ROUTES
 from kairos_sdk.overlay.subnets import MAX_ACCEPTED, RouteFilter, SubnetOffer, assign_subnets
 
 LOW, MIDDLE, HIGH = (PeerId(bytes([number]) * 32) for number in (1, 2, 3))

@@ -9,7 +9,8 @@ import pytest
 from pydantic import BaseModel
 
 from kairos_core import ConfigError, PluginError
-from kairos_core.registry.registry import PluginRegistry, Record, load_plugins
+from kairos_core.registry.loader import Record
+from kairos_core.registry.registry import PluginRegistry, load_plugins
 
 GOOD = """
     from pydantic import BaseModel

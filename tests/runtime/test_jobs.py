@@ -12,9 +12,10 @@ from kairos_app.api.schema import status_document
 from kairos_app.builtin.dashboard.overview import overview
 from kairos_app.cli.diagnosis.status_text import format_verbose_status
 from kairos_app.control.agent_control import AgentControl
-from kairos_core import Job, JobHost, Metric, NetworkError, ProtocolError, seal_for, unseal
+from kairos_core import Job, JobHost, Metric, NetworkError, ProtocolError
 from kairos_core.agent.agent import Node
 from kairos_core.config import parse_config
+from kairos_core.crypto.seal import seal_for, unseal
 from kairos_core.registry.registry import load_plugins
 from kairos_core.runtime import jobs
 from kairos_testing.agents import Network

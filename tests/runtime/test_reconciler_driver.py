@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from kairos_core import SecretStr
-from kairos_core.cluster.controller import DurableState, Spec
+from kairos_core.cluster.actions import Spec
+from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import rounds as election
 from kairos_core.cluster.election.rounds import Rules
 from kairos_core.cluster.joining.join_token_versions import JoinToken

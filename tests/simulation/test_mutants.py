@@ -11,7 +11,8 @@ from dataclasses import replace
 import pytest
 
 from kairos_core.cluster import controller, view_builder
-from kairos_core.cluster.controller import Actions, DurableState
+from kairos_core.cluster.actions import Actions
+from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election import paxos
 from kairos_core.cluster.election import rounds as election
 from kairos_core.cluster.election.paxos import Ballots, Decision, Round, VoterRegister

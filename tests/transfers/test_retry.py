@@ -6,7 +6,8 @@ import time
 import pytest
 
 from kairos_core import TransportError
-from kairos_sdk.errors import OperationError, OutageError, UnknownServiceError
+from kairos_core.errors import UnknownServiceError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.transfers.retry import MAX_OUTAGE, MAX_PAUSE, retry_outages
 from tests.virtual_clock import virtual_clock
 

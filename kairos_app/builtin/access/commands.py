@@ -24,7 +24,8 @@ from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import Progress, timeout_option
-from kairos_core import ApiServerUnavailableError, ControlError, load_yaml
+from kairos_core import ApiServerUnavailableError, ControlError
+from kairos_core.yaml.parsers import load_yaml
 
 DEFAULT_ROLE = "view"
 

@@ -7,7 +7,8 @@ from contextlib import suppress
 from ipaddress import ip_network
 from typing import Any
 
-from kairos_core import MAX_ROUTES, JobHost
+from kairos_core import JobHost
+from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.entries import VPN_TOPIC
 
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 
 from kairos_app.cli.options import SecretFile
-from kairos_sdk.text import decode_text
+from kairos_core.yaml.encoding import decode_text
 
 KEY_VARIABLE = "KAIROS_MEMBER_KEY_FILE"
 

@@ -24,7 +24,8 @@ from kairos_app.builtin.machine_health.faults import (
     findings_of,
 )
 from kairos_app.install.trial import Trial
-from kairos_core import Engine, EngineError, EngineState, Finding, Job, JobHost, Severity, safe_name, unique_names
+from kairos_core import Engine, EngineError, EngineState, Finding, Job, JobHost, Severity
+from kairos_core.cluster.machine_names import safe_name, unique_names
 from kairos_sdk.findings import OTHER_MACHINES
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.peers.entries import publish_entry

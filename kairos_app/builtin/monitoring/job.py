@@ -8,7 +8,8 @@ from contextlib import AsyncExitStack
 from ipaddress import ip_address
 from typing import Annotated
 
-from kairos_core import After, Job, JobHost, SecretStr, Settings, interface_addresses, is_lan_interface, setting
+from kairos_core import After, Job, JobHost, SecretStr, Settings, interface_addresses, setting
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.interfaces.job import ReservedPort
 
 NAME = "monitoring"

@@ -10,7 +10,8 @@ from starlette.responses import Response
 
 from kairos_app.api.route import Call, Route, json_response
 from kairos_app.builtin.monitoring.job import NAME, MetricsJob
-from kairos_core import Address, ControlError, unique_names
+from kairos_core import Address, ControlError
+from kairos_core.cluster.machine_names import unique_names
 
 
 async def _scrape_settings(call: Call) -> Response:

@@ -10,11 +10,9 @@ from click.shell_completion import ShellComplete, get_completion_class
 
 from kairos_app.cli import kairos
 from kairos_app.cli.plugins.plugin_commands import find_plugin_command, plugin_command_names
-from kairos_app.install.added_plugins import is_own
 from kairos_app.install.versions import COMPLETIONS, MAN_PAGE
+from kairos_core.registry.builtin_names import is_own
 from kairos_core.version import __version__
-
-__all__ = ["manuals"]
 
 _HEAD = f""".TH KAIROS 1 "" "Kairos {__version__}" "User Commands"
 .ad l

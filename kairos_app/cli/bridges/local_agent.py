@@ -55,7 +55,7 @@ class LocalAgent:
 
     def bridge_flags(self, p2p: Mapping[str, Any], sections: Collection[str]) -> dict[str, Any]:
         """Return the settings for `kairos bridge`, with a name, ports and an interface that differ from the agent's."""
-        from kairos_core.config import plain_hostname
+        from kairos_core.config.hostname import plain_hostname
 
         own: dict[str, Any] = {"transport": {"port": 0}} if "p2p.transport" in sections else {}
         if "p2p.vpn" in sections:

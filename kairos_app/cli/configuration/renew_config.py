@@ -23,8 +23,6 @@ from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.verbatim import load_verbatim
 
-__all__ = ["config_for_rebuild", "config_with_operator"]
-
 
 def config_for_rebuild(text: str, rebuilds: str, *, is_external: bool = False) -> str:
     """Return a cloud-config for a new network, with the same settings, comments and operator key. Raises KairosError.

@@ -186,7 +186,8 @@ def _write(bundle: Path, paths: tuple[Path, ...], findings: list[dict[str, Any]]
     from kairos_app.doctor.support_bundle import write_bundle
     from kairos_core.agent.known_secrets import engine_secrets, known_secrets
     from kairos_core.registry.configuration import parse_with_plugins
-    from kairos_core.registry.registry import Kind, load_plugins
+    from kairos_core.registry.providers import Kind
+    from kairos_core.registry.registry import load_plugins
 
     documents: dict[str, Any] = {"doctor.json": findings}
     secrets: set[str] = set()

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import click
 
-from kairos_app.api.client import ApiClient, without_retries
+from kairos_app.api.client import ApiClient
 from kairos_app.api.client_errors import HungAgentError
+from kairos_app.api.retries import without_retries
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.loss_handlers import plan_loss, save_before_loss, warn_of_losses
 from kairos_app.cli.machines.removal_checks import (

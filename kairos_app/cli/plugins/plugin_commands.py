@@ -29,12 +29,6 @@ if TYPE_CHECKING:
 
     from kairos_core.registry.providers import Provider
 
-__all__ = [
-    "archive_for_upgrade",
-    "fetch_cluster_file",
-    "plugin_command_names",
-]
-
 
 def parse_declaration(point: EntryPoint) -> tuple[str, str, str]:
     """Return the name, the help and the help section of a declared command. An unknown section becomes "other"."""

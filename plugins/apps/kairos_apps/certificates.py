@@ -26,8 +26,9 @@ from kairos_apps.ingresses import (
     own_name,
 )
 from kairos_apps.states import Problem, not_issued
+from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_core.model import Command, Remedy
-from kairos_sdk.kubernetes.client import MANAGED_BY, Object
+from kairos_sdk.kubernetes.client import Object
 
 RENEWAL = timedelta(days=30)
 """How long before its end a certificate is replaced."""

@@ -27,7 +27,7 @@ from kairos_apps.report import Report, matching
 from kairos_apps.table import get_reports
 from kairos_apps.trust_stores import TrustStore, trust_stores, unreached_browsers
 from kairos_core import ControlError
-from kairos_sdk.text import decode_text
+from kairos_core.yaml.encoding import decode_text
 
 WAIT = 30.0
 """Seconds that a command waits for a master."""

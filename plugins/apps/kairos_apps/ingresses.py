@@ -13,8 +13,9 @@ from itertools import islice
 
 from kairos_apps.hostnames import SUFFIX, NameIndex, is_covered, is_selected, wildcard_of
 from kairos_apps.states import Backend, Problem
+from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_core.model import Command
-from kairos_sdk.kubernetes.client import MANAGED_BY, Object
+from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.opt_outs import is_opt_out
 
 KIND = "networking.k8s.io/v1/Ingress"

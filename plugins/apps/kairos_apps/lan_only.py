@@ -7,7 +7,8 @@ from contextlib import suppress
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
 from kairos_apps.listing import Application, applications
-from kairos_core import MAX_ROUTES, Finding, JobHost, Severity
+from kairos_core import Finding, JobHost, Severity
+from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.entries import VPN_TOPIC
 from kairos_sdk.text import clean
 

@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from kairos_sdk.kubernetes.client import MANAGED_BY, Object
+from kairos_core.kubernetes.objects import MANAGED_BY
+from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.probes import server_container
 
 OWNER = "kairos-cluster-test"

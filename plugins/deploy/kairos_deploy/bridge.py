@@ -16,8 +16,9 @@ from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import remember_cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.api.status import StatusDocument
-from kairos_core import ControlError, load_yaml
+from kairos_core import ControlError
 from kairos_core.system import is_root
+from kairos_core.yaml.parsers import load_yaml
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.processes import KAIROS, DeployError, own_command, run
 from kairos_sdk.host.files import read_or_empty

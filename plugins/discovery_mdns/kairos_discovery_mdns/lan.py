@@ -6,7 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network, ip_address
 
-from kairos_core import is_lan_interface, netlink
+from kairos_core import netlink
+from kairos_core.host.lan_interfaces import is_lan_interface
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,9 +15,9 @@ from kairos_app.api.clusters import Cluster
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.api.status import StatusDocument
 from kairos_core import ControlError, KairosError
+from kairos_core.host.threads import uninterrupted
 from kairos_each.health import Health, from_answers, from_error
 from kairos_sdk.host.blocking import in_thread
-from kairos_sdk.host.processes import uninterrupted
 
 SEARCH_TIMEOUT = 10.0
 """Seconds until a cluster counts as silent, if the DHT lists none of its machines."""

@@ -11,12 +11,12 @@ import asyncio
 import json
 import re
 
+from kairos_core.kubernetes.credentials import read_kubeconfig
 from kairos_engine_k0s.binary import program_version
 from kairos_engine_k0s.health import kubeconfig_in_use
 from kairos_engine_k0s.launch import Launch, parsed_yaml
 from kairos_engine_k0s.reserve import cached_profile
 from kairos_sdk.engine.health import ask_server
-from kairos_sdk.kubernetes.client import read_kubeconfig
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import value_at

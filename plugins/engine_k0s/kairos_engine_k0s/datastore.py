@@ -17,7 +17,8 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, sync_to_disk
+from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot
+from kairos_core.system.files import sync_to_disk
 from kairos_engine_k0s.binary import MISSING, find_program, program_version
 from kairos_engine_k0s.following import RESTORED, kubeconfig_for
 from kairos_engine_k0s.former_cluster import OWN, leave_former_cluster

@@ -18,7 +18,8 @@ from typing import Any
 
 import yaml
 
-from kairos_core import EngineError, SecretStr, load_yaml, with_server
+from kairos_core import EngineError, SecretStr, with_server
+from kairos_core.yaml.parsers import load_yaml
 from kairos_engine_k0s.configuration import Spec, parse_ranges
 
 ROLES = ("controller", "worker")

@@ -10,7 +10,8 @@ from kairos_engine_k3s.launch import Launch, launch_of
 from kairos_engine_k3s.preflight import advise
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, Manifest, NodePlan, Role, Severity, load_yaml
+from kairos_core import Attachment, Manifest, NodePlan, Role, Severity
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.engine.manifests import format_manifest
 
 

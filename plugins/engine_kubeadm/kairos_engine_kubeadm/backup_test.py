@@ -10,8 +10,9 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import API_PORT, NodePlan, SecretStr, Snapshot, load_yaml
+from kairos_core import API_PORT, NodePlan, SecretStr, Snapshot
 from kairos_core.interfaces.backup_test import BackupTest, Sandbox
+from kairos_core.yaml.parsers import load_yaml
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.cluster_settings import KubeadmClusterSettings
 from kairos_engine_kubeadm.configuration import init_config

@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import ClusterObjects, EngineError, NodePlan, sync_to_disk
+from kairos_core import ClusterObjects, EngineError, NodePlan
+from kairos_core.system.files import sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.cluster_settings import GENERATED
 from kairos_engine_kubeadm.configuration import init_config, join_config

@@ -14,7 +14,8 @@ from collections.abc import Sequence
 
 import yaml
 
-from kairos_core import Certificate, Certificates, EngineError, load_yaml
+from kairos_core import Certificate, Certificates, EngineError
+from kairos_core.yaml.parsers import load_yaml
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.control_plane import restart_control_plane
 from kairos_engine_kubeadm.kubelet import SERVICE

@@ -8,7 +8,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot, load_yaml_documents
+from kairos_core import Datastore, EngineError, ExternalDatastoreError, NodePlan, Snapshot
+from kairos_core.yaml.parsers import load_yaml_documents
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
 from kairos_engine_kubeadm.control_plane import stop_control_plane

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core import Address
-from kairos_sdk.kubernetes.client import open_request
+from kairos_core.kubernetes.api_requests import open_request
 
 
 @dataclass(frozen=True, slots=True)

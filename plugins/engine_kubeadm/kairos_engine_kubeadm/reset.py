@@ -13,7 +13,7 @@ import shutil
 from collections.abc import Collection
 from pathlib import Path
 
-from kairos_core import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_sdk.datastore.operations import datastore_errors

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 from kairos_engine_kubeadm import certificates, paths
 from kairos_engine_kubeadm.certificates import KubeletCredentials
 
-from kairos_core import load_yaml
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 

@@ -9,7 +9,8 @@ import time
 from collections.abc import Collection, Mapping
 from itertools import islice
 
-from kairos_core import EngineError, Finding, JobHost, Severity, safe_name
+from kairos_core import EngineError, Finding, JobHost, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, Remedy
 from kairos_failover import replaceable
 from kairos_failover.enabling import NAMESPACE, Switch, connect

@@ -9,8 +9,9 @@ from functools import partial
 from typing import TYPE_CHECKING, cast
 
 from kairos_app.install.trial import Trial
-from kairos_core import APPLIED_SETTINGS, ClusterInfo, EngineError, KairosError, NodePlan
+from kairos_core import ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_core.host.damaged_files import read_intact
+from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.errors import FleetError, disk_errors

@@ -11,7 +11,8 @@ from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from kairos_core import APPLIED_SETTINGS, Finding, JobHost, Stream
+from kairos_core import Finding, JobHost, Stream
+from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.mirror import keep_mirror, mirror_findings

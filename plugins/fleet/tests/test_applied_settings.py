@@ -21,7 +21,8 @@ from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_app.doctor.partial_config import SettingText, read_partial_config
-from kairos_core import ConfigError, Identity, PeerId, load_yaml
+from kairos_core import ConfigError, Identity, PeerId
+from kairos_core.yaml.parsers import load_yaml
 from kairos_testing.agents import Network
 
 ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))

@@ -22,9 +22,10 @@ from kairos_volumes.orders import key as volume_key
 from kairos_app.cli.configuration.renew_config import config_for_rebuild
 from kairos_app.cli.signing import Order, Signer
 from kairos_app.doctor.config_summary import summarize_config
-from kairos_core import Identity, KairosError, load_yaml
+from kairos_core import Identity, KairosError
 from kairos_core.crypto.token import format_token, new_token, parse_token
 from kairos_core.trust.signed_orders import OrderBook, sign_order
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, write_index

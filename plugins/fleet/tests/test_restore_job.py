@@ -25,7 +25,8 @@ from kairos_fleet.restore.tasks import carry_out
 from kairos_fleet.restore_requests import PREFIX, TOPIC, Progress, Request, Task
 from kairos_fleet.staging import Staging
 
-from kairos_core import ClusterInfo, ControlError, EngineError, EngineState, PeerId, Role, SecretStr, Snapshot, seal_for
+from kairos_core import ClusterInfo, ControlError, EngineError, EngineState, PeerId, Role, SecretStr, Snapshot
+from kairos_core.crypto.seal import seal_for
 from kairos_sdk.datastore.files import SPARE_SPACE
 from kairos_testing.jobs import FakeJobHost, check_job, running
 

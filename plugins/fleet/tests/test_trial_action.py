@@ -14,7 +14,8 @@ from kairos_fleet.files import write_file
 from kairos_fleet.rollout.state import Step
 
 from kairos_app.install.trial import Trial
-from kairos_core import APPLIED_SETTINGS, EngineState, EngineStatus, Member
+from kairos_core import EngineState, EngineStatus, Member
+from kairos_core.host.files import APPLIED_SETTINGS
 
 
 def settings_action(host, kind=ApplySettings):

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from kairos_core import Member, PeerId, safe_name
+from kairos_core import Member, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_images.catalog import INCOMPLETE, Image
 from kairos_sdk.text import clean
 

@@ -14,7 +14,8 @@ from kairos_names.zone import make_zone
 
 from kairos_core import Address, ClusterObjects, EngineError
 from kairos_core.kubernetes.connections import keep_connections
-from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
+from kairos_core.kubernetes.objects import MANAGED_BY
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.ownership import MAX_ATTEMPTS, managers_of
 from kairos_testing.k3s import listener
 from tests.kubernetes.without_tls import api_server

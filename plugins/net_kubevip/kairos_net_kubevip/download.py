@@ -9,9 +9,10 @@ from pathlib import Path
 
 import yaml
 
-from kairos_core import NetworkError, load_yaml_documents
+from kairos_core import NetworkError
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import write_whole
+from kairos_core.yaml.parsers import load_yaml_documents
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.download import Downloader, DownloadError, Timeouts, TooLargeError
 

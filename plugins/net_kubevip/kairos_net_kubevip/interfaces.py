@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from ipaddress import IPv4Interface, IPv6Interface
 
-from kairos_core import NetworkError, is_lan_interface, netlink
+from kairos_core import NetworkError, netlink
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_net_kubevip.settings import Ip
 
 Interface = IPv4Interface | IPv6Interface

@@ -16,8 +16,9 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import WholeSeconds
-from kairos_core import ControlError, GuestAccess, unknown_name_message
+from kairos_core import ControlError, GuestAccess
 from kairos_core.cluster.machine_lookup import MachineNames, match_machines
+from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_core.system.files import open_private
 from kairos_net_vpn.approval import approve_routes, approving
 from kairos_net_vpn.members import wgquick

@@ -7,7 +7,8 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from kairos_core import Finding, Severity, VpnSettings, is_lan_interface, netlink
+from kairos_core import Finding, Severity, VpnSettings, netlink
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_net_vpn.wireguard.spec import OVERHEAD
 from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn_port

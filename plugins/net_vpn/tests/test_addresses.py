@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 from kairos_net_vpn import network
 from kairos_net_vpn.network import VpnNetwork
 
-from kairos_core import ConnectedNetwork, NetworkError, VpnSettings
+from kairos_core import NetworkError, VpnSettings
+from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_sdk.overlay.attachment import lease_address
 from kairos_sdk.overlay.lan import Lan
 from kairos_sdk.overlay.ula import ula_address, ula_subnet

@@ -4,7 +4,8 @@ from ipaddress import ip_network
 
 from kairos_net_vpn.members.roster import make_roster
 
-from kairos_core import Address, ConnectedNetwork, PeerId, PeerLink
+from kairos_core import Address, PeerId, PeerLink
+from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_sdk.overlay.topology import RosterView
 
 

@@ -11,7 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from kairos_net_vpn.members.roster import make_roster
 
-from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink
+from kairos_core import Address, PeerId, PeerLink
+from kairos_core.net.prefixes import ConnectedNetwork
+from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay.entries import parse_entry
 from kairos_sdk.overlay.pods import PodPrefixes
 from kairos_sdk.overlay.subnets import MAX_OFFERED

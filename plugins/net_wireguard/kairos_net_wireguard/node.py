@@ -13,7 +13,8 @@ from functools import partial
 from ipaddress import IPv4Address, IPv6Network
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from kairos_core import Finding, KairosError, NetworkHost, Prefix, VpnSettings, boot_id
+from kairos_core import Finding, KairosError, NetworkHost, Prefix, VpnSettings
+from kairos_core.host.fingerprint import boot_id
 from kairos_net_wireguard.kernel_state import EndpointSelection, KernelState, changes
 from kairos_net_wireguard.report import Condition, diagnose, report
 from kairos_net_wireguard.roster import Roster, WantedPeer, configure, make_roster, restricted

@@ -13,7 +13,9 @@ import pytest
 from kairos_net_wireguard import network, node
 from kairos_net_wireguard.network import WireGuardNetwork
 
-from kairos_core import MAX_ROUTES, Address, ConnectedNetwork, NetworkError, PodNetworks, Severity, VpnSettings
+from kairos_core import Address, NetworkError, PodNetworks, Severity, VpnSettings
+from kairos_core.net.prefixes import ConnectedNetwork
+from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay import local_pods
 from kairos_sdk.overlay.lan import Lan
 from kairos_sdk.overlay.subnets import MAX_ACCEPTED

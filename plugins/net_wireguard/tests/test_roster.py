@@ -9,7 +9,9 @@ from typing import Any
 import pytest
 from kairos_net_wireguard.roster import LAN_KEEPALIVE, ROUTED_KEEPALIVE, Roster, WantedPeer, make_roster
 
-from kairos_core import DEFAULT_ROUTES, Address, ConnectedNetwork, PeerId, PeerLink, VpnSettings
+from kairos_core import Address, PeerId, PeerLink, VpnSettings
+from kairos_core.net.prefixes import ConnectedNetwork
+from kairos_core.net.vpn_settings import DEFAULT_ROUTES
 from kairos_sdk.overlay.pods import PodPrefixes
 from kairos_sdk.overlay.topology import RosterView, RoutePolicy
 

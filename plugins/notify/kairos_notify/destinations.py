@@ -18,7 +18,8 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
-from kairos_core import Identity, JobHost, PeerId, ProtocolError, seal_for, unseal
+from kairos_core import Identity, JobHost, PeerId, ProtocolError
+from kairos_core.crypto.seal import seal_for, unseal
 from kairos_notify.naming import destinations_key, prefix_of
 
 DESTINATION_NAME = re.compile(r"[a-z0-9][-a-z0-9]{0,31}")

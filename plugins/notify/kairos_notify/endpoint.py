@@ -6,7 +6,8 @@ import math
 import time
 from dataclasses import replace
 
-from kairos_core import JobHost, safe_name
+from kairos_core import JobHost
+from kairos_core.cluster.machine_names import safe_name
 from kairos_notify import messages
 from kairos_notify.chats import chat_of
 from kairos_notify.delivery import Answer, perform

@@ -9,7 +9,8 @@ from typing import Any
 
 from kairos_app.api.client import ApiClient
 from kairos_app.api.status import ActivityDocument, StatusDocument
-from kairos_core import ControlError, JobHost, PeerId, safe_name, unique_names
+from kairos_core import ControlError, JobHost, PeerId
+from kairos_core.cluster.machine_names import safe_name, unique_names
 from kairos_notify.naming import NAME
 from kairos_notify.problems import Problem, problem_of
 from kairos_notify.samples import Machine, View

@@ -6,7 +6,8 @@ import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from kairos_core import JobHost, KairosError, Member, PeerId, safe_name
+from kairos_core import JobHost, KairosError, Member, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_notify.destinations import Destination
 from kairos_notify.naming import NAME
 from kairos_sdk.peers.messages import ServiceClient

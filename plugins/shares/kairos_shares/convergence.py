@@ -6,7 +6,8 @@ import json
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from kairos_core import EngineError, Finding, Severity, has_fields
+from kairos_core import EngineError, Finding, Severity
+from kairos_core.kubernetes.objects import has_fields
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.ownership import FieldConflictError, Reverts

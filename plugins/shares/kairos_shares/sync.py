@@ -9,9 +9,10 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core import EngineError, Finding, JobHost, Member, Severity
+from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_core.model import Command, Remedy
 from kairos_sdk.kubernetes.cache import Query, cache_of
-from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient
+from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.ownership import Reverts
 from kairos_sdk.kubernetes.tables import Table
 from kairos_shares.catalogue import MAX_CLUSTERS, TOPIC, clusters_over_limit, is_namespace, read_shares

@@ -10,8 +10,8 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import StoreBatch, sync_to_disk
-from kairos_core.system.files import open_private
+from kairos_core import StoreBatch
+from kairos_core.system.files import open_private, sync_to_disk
 from kairos_store_files.journal import MARK, Journal, apply_batch, decode_journal, encode_batch, encode_snapshot
 
 MIN_LOG = 1 << 20

@@ -20,9 +20,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kairos_core import LedgerStore, StoreBatch, StoreError, sync_to_disk
+from kairos_core import LedgerStore, StoreBatch, StoreError
 from kairos_core.system import IS_WINDOWS
-from kairos_core.system.files import lock, open_private
+from kairos_core.system.files import lock, open_private, sync_to_disk
 from kairos_sdk.host.disk_errors import write_error
 from kairos_sdk.host.files import damaged_path, private
 from kairos_store_files.file import JournalFile

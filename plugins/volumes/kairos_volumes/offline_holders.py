@@ -6,7 +6,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from itertools import islice
 
-from kairos_core import JobHost, PeerId, safe_name
+from kairos_core import JobHost, PeerId
+from kairos_core.cluster.machine_names import safe_name
 
 MAX_NAMED = 3
 """Machines that one message names. The messages of all volumes share one ledger entry."""

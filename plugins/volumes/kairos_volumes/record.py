@@ -15,7 +15,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import Drop, Identity, PeerId, ProtocolError, is_signed_by
+from kairos_core import Drop, Identity, PeerId, ProtocolError
+from kairos_core.crypto.identity import is_signed_by
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.peers.messages import number
 from kairos_sdk.text import clean

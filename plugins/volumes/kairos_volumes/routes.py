@@ -12,7 +12,8 @@ from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core import PeerId, ProtocolError
-from kairos_sdk.errors import OperationError, OutageError, UnknownServiceError
+from kairos_core.errors import UnknownServiceError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_volumes.job import parts_of
 from kairos_volumes.settings import NAME
 

@@ -111,6 +111,6 @@ class SharedParts(ABC):
 
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, in a form that is safe to show."""
-        from kairos_core import safe_name  # noqa: PLC0415
+        from kairos_core.cluster.machine_names import safe_name  # noqa: PLC0415
 
         return safe_name(next((each.name for each in self.host.cluster_members() if each.peer == peer), ""), peer)

@@ -6,8 +6,9 @@ import asyncio
 from contextlib import suppress
 from typing import Any
 
-from kairos_core import KairosError, Member, PeerId, ProtocolError, safe_name
-from kairos_sdk.errors import UnknownServiceError
+from kairos_core import KairosError, Member, PeerId, ProtocolError
+from kairos_core.cluster.machine_names import safe_name
+from kairos_core.errors import UnknownServiceError
 from kairos_volumes.holding.listing import pages
 from kairos_volumes.record import Record
 from kairos_volumes.settings import NAME

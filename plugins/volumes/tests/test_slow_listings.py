@@ -7,7 +7,8 @@ import pytest
 from kairos_volumes.cli.client import VolumeClient
 
 from kairos_app.api import retries
-from kairos_app.api.client import InterruptionError, NotFoundError
+from kairos_app.api.client import NotFoundError
+from kairos_app.api.client_errors import InterruptionError
 from kairos_core import ControlError
 
 LISTING = {"volumes": [{"claim": "default/shop"}]}

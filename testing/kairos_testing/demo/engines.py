@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.errors import KairosError
-from kairos_core.registry.registry import Kind, load_plugins
+from kairos_core.registry.providers import Kind
+from kairos_core.registry.registry import load_plugins
 from kairos_testing.k3s import VERSION as FAKE_VERSION
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes import Distribution, K3sRelease, fetch_kubernetes

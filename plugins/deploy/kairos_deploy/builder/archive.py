@@ -8,8 +8,8 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from kairos_app.cli.about.manual import manuals
-from kairos_app.install.added_plugins import is_own
 from kairos_app.install.tarball import Tree, pack
+from kairos_core.registry.builtin_names import is_own
 from kairos_core.version import __version__, commit
 from kairos_deploy.archives import archive_name, sha256_of
 from kairos_deploy.builder.bytecode import CAN_COMPILE, with_bytecode

@@ -8,7 +8,7 @@ from importlib.metadata import distributions
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 
-from kairos_app.install.added_plugins import is_own
+from kairos_core.registry.builtin_names import is_own
 from kairos_core.registry.requirements import applicable, is_met, walk_requirements
 from kairos_deploy.builder.bytecode import PYTHON_VERSION
 from kairos_deploy.builder.wheels import node_environment

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from kairos_core import ProtocolError, RateLimiter
+from kairos_core import ProtocolError
+from kairos_core.net.rate_limit import RateLimiter
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.server.state import RelayState
 

@@ -14,7 +14,8 @@ import click
 import yaml
 
 from kairos_app.cli.group import CommandGroup
-from kairos_core import EngineError, load_yaml
+from kairos_core import EngineError
+from kairos_core.yaml.parsers import load_yaml
 from kairos_engine_k3s.adoption import backup, hand_back, objects, take_over
 from kairos_engine_k3s.adoption.installation import find_running
 from kairos_engine_k3s.adoption.node import administrator, read_node

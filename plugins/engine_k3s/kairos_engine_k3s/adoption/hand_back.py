@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core import EngineError, sync_to_disk
+from kairos_core import EngineError
+from kairos_core.system.files import sync_to_disk
 from kairos_engine_k3s.adoption.plain_files import (
     REPEAT_FIRST_COMMAND,
     is_half_written,

@@ -7,10 +7,11 @@ import json
 from dataclasses import dataclass, field
 
 from kairos_core import EngineError
+from kairos_core.kubernetes.credentials import read_kubeconfig
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.reserve import kubelet_kubeconfig
 from kairos_sdk.engine.node_status import node_name
-from kairos_sdk.kubernetes.client import KubernetesClient, Object, read_kubeconfig
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.service.installed_files import Disk
 
 _CLIENT = "kairos-adoption"

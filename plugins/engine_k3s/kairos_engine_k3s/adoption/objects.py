@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 
-from kairos_sdk.kubernetes.client import MANAGED_BY, KubernetesClient, Object
+from kairos_core.kubernetes.objects import MANAGED_BY
+from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
 _OWNERS = (
     *("kairos", "kairos-access", "kairos-apps", "kairos-cluster-test", "kairos-failover"),

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import PurePath
 from typing import Any
 
-from kairos_core import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_core.yaml.verbatim import as_go_reads, dump_line, load_verbatim
 from kairos_engine_k3s.adoption.first_command import InstallerCommand, copy_of, edited_configuration, text_of
 from kairos_engine_k3s.adoption.plain_settings import PlainSettings, kairos_drop_in, moved, plain_settings

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.adoption.survey import Survey
 from kairos_engine_k3s.adoption.unit import UNITS

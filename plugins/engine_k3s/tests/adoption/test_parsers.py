@@ -12,7 +12,8 @@ from kairos_engine_k3s.adoption.translation import SET_BY_KAIROS, without_keys
 from kairos_engine_k3s.adoption.unit import parse_lines, parse_variables, read_unit, split_words
 from kairos_engine_k3s.launch import HOME
 
-from kairos_core import EngineError, SecretStr, load_yaml
+from kairos_core import EngineError, SecretStr
+from kairos_core.yaml.parsers import load_yaml
 from kairos_sdk.service.environment import format_environment
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.systemd import format_command

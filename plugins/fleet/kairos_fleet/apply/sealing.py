@@ -16,7 +16,8 @@ from typing import Any
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from kairos_core import Identity, PeerId, seal_for, unseal
+from kairos_core import Identity, PeerId
+from kairos_core.crypto.seal import seal_for, unseal
 from kairos_fleet.apply.layers import Layer, Selector, decode_content, encode_content
 from kairos_fleet.errors import FleetError
 from kairos_sdk.blobs.store import Blob

@@ -10,7 +10,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kairos_core import Finding, KairosError, PeerId, Severity, Stream, is_signed_by, safe_name
+from kairos_core import Finding, KairosError, PeerId, Severity, Stream
+from kairos_core.cluster.machine_names import safe_name
+from kairos_core.crypto.identity import is_signed_by
 from kairos_core.model import FindingKind
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings

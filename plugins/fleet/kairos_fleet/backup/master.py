@@ -10,7 +10,8 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreError, KairosError, seal_for
+from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreError, KairosError
+from kairos_core.crypto.seal import seal_for
 from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.earlier import EarlierBackups

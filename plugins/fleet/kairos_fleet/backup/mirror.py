@@ -8,7 +8,8 @@ import logging
 import sys
 from itertools import islice
 
-from kairos_core import Finding, JobHost, KairosError, Severity, safe_name
+from kairos_core import Finding, JobHost, KairosError, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError

@@ -15,7 +15,8 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Any
 
-from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot, is_signed_by
+from kairos_core import Drop, EngineError, Identity, PeerId, ProtocolError, Snapshot
+from kairos_core.crypto.identity import is_signed_by
 from kairos_fleet.definition.record import read_targets
 from kairos_fleet.messages import number
 from kairos_sdk.blobs.store import Blob

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urlsplit
 
-from kairos_core import load_yaml
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.yaml.parsers import load_yaml
 from kairos_fleet.errors import FleetError
 
 START = READY_TIMEOUT

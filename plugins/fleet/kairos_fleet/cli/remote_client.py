@@ -11,7 +11,8 @@ from itertools import islice
 from typing import Any
 
 from kairos_app.api.client import ApiClient, waiting_for
-from kairos_core import ControlError, Identity, PeerId, safe_name
+from kairos_core import ControlError, Identity, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.errors import FleetError
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, MAX_SETTINGS, Query, to_sign
 from kairos_fleet.rollout.planning import Machine

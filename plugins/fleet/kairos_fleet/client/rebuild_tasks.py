@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from kairos_app.api.client import retry_read
+from kairos_app.api.retries import retry_read
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
 from kairos_fleet.client.transfers import watch_downloads

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kairos_app.api.client import retry_read
+from kairos_app.api.retries import retry_read
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
 from kairos_core import PeerId

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from kairos_core import PeerId, safe_name
+from kairos_core import PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.messages import number
 from kairos_sdk.offsite_settings import SECTION
 from kairos_sdk.text import clean

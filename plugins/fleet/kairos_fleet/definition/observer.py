@@ -10,7 +10,8 @@ from pathlib import Path
 from typing import Any, Protocol, cast
 
 from kairos_app.install.trial import Trial
-from kairos_core import APPLIED_SETTINGS, ClusterObjects, EngineError, EngineState, JobHost, KairosError
+from kairos_core import ClusterObjects, EngineError, EngineState, JobHost, KairosError
+from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.driver import Rollouts

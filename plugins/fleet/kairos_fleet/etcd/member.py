@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import Address, JobHost
+from kairos_core.kubernetes.api_requests import open_request
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.etcd.space import Space
 from kairos_sdk.datastore.grpc import RefusedError, call, encode, integers, parts, tls_context
 from kairos_sdk.host.loopback import on_loopback
-from kairos_sdk.kubernetes.client import open_request
 
 CLIENT_PORT = 2379
 

@@ -8,7 +8,8 @@ from contextlib import suppress
 from dataclasses import asdict
 from pathlib import Path
 
-from kairos_core import Finding, JobHost, KairosError, Metric, safe_name
+from kairos_core import Finding, JobHost, KairosError, Metric
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.etcd.space import Space, examine, read_space
 from kairos_sdk.peers.entries import publish_entry
 

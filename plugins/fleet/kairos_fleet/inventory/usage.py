@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from kairos_core import JobHost, KairosError, PeerId, is_lan_interface
+from kairos_core import JobHost, KairosError, PeerId
+from kairos_core.host.lan_interfaces import is_lan_interface
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.messages import Message, ask
 from kairos_sdk.text import clean

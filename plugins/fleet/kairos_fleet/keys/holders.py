@@ -7,7 +7,8 @@ import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity, safe_name
+from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER

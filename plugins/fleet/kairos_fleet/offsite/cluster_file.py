@@ -12,7 +12,8 @@ from pathlib import Path
 import pyrage
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kairos_core import Identity, KairosError, PeerId, is_signed_by
+from kairos_core import Identity, KairosError, PeerId
+from kairos_core.crypto.identity import is_signed_by
 from kairos_core.host.files import read_documents
 from kairos_fleet.backup.archive import recipient_for
 from kairos_fleet.errors import FleetError

@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Protocol, cast
 
-from kairos_core import JobHost, KairosError, PeerId, safe_name
+from kairos_core import JobHost, KairosError, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.backup.mirror import PRESENCE
 from kairos_fleet.definition import copies
 from kairos_fleet.definition.copies import ENDED, MAX_DESTINATION, MIRROR, ExpectedCopy, Sighting, next_copy

@@ -12,7 +12,8 @@ import json
 import os
 from contextlib import suppress
 
-from kairos_core import JobHost, PeerId, is_signed_by
+from kairos_core import JobHost, PeerId
+from kairos_core.crypto.identity import is_signed_by
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.setup_files import files_of

@@ -7,7 +7,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from typing import Any
 
-from kairos_core import Finding, JobHost, Metric, PeerId, Role, Severity, safe_name
+from kairos_core import Finding, JobHost, Metric, PeerId, Role, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.mirror import has_mirror

@@ -7,8 +7,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from kairos_core import ControlError, PeerId, Role, safe_name
+from kairos_core import ControlError, PeerId, Role
 from kairos_core.cluster.machine_lookup import MachineNames, find_machine
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.restore_requests import Progress
 
 

@@ -13,7 +13,8 @@ from urllib.parse import urlsplit
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.progress import Progress
 from kairos_app.cli.signing import Signer
-from kairos_core import ControlError, KairosError, load_yaml
+from kairos_core import ControlError, KairosError
+from kairos_core.yaml.parsers import load_yaml
 from kairos_fleet.recovery.choices import Machine
 from kairos_fleet.recovery.session import Session
 from kairos_fleet.restore.accounts import (

@@ -12,7 +12,10 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import Any
 
-from kairos_core import JobHost, KairosError, PeerId, RateLimiter, Stream, is_signed_by, safe_name
+from kairos_core import JobHost, KairosError, PeerId, Stream
+from kairos_core.cluster.machine_names import safe_name
+from kairos_core.crypto.identity import is_signed_by
+from kairos_core.net.rate_limit import RateLimiter
 from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.member import repair
 from kairos_fleet.etcd.space import read_space

@@ -8,7 +8,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 
-from kairos_core import KairosError, PeerId, Stream, TransportError, safe_name
+from kairos_core import KairosError, PeerId, Stream, TransportError
+from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message, exchange, receive, send
 from kairos_fleet.remote.answer import Answer, Answers

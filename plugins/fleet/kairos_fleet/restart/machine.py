@@ -6,7 +6,7 @@ import os
 import time
 from pathlib import Path
 
-from kairos_core import boot_id
+from kairos_core.host.fingerprint import boot_id
 from kairos_fleet.errors import FleetError
 
 _START_TIME = 19

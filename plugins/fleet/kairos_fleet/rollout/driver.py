@@ -12,7 +12,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity, safe_name
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.host.damaged_files import read_json
 from kairos_core.interfaces.job import Activity
 from kairos_core.model import Cause, FindingKind

@@ -7,7 +7,8 @@ import inspect
 import os
 import sys
 
-from kairos_core import Prefixes, RateLimiter
+from kairos_core.net.prefixes import Prefixes
+from kairos_core.net.rate_limit import RateLimiter
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__))  # pathlib would cost the data plane 0.4 MB
 

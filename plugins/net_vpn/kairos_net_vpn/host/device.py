@@ -14,7 +14,8 @@ import sys
 from contextlib import suppress
 from ipaddress import IPv4Interface, IPv6Interface
 
-from kairos_core import NetworkError, boot_id, netlink
+from kairos_core import NetworkError, netlink
+from kairos_core.host.fingerprint import boot_id
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredLink, DesiredState
 

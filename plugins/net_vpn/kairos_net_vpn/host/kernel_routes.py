@@ -7,7 +7,8 @@ from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv6Address
 from typing import TypeAlias
 
-from kairos_core import Prefix, is_within, netlink
+from kairos_core import Prefix, netlink
+from kairos_core.net.prefixes import is_within
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 

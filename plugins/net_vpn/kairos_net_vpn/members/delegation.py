@@ -13,7 +13,8 @@ from ipaddress import IPv4Address
 from itertools import islice
 from typing import Any
 
-from kairos_core import NetworkError, NetworkHost, PeerId, safe_name
+from kairos_core import NetworkError, NetworkHost, PeerId
+from kairos_core.cluster.machine_names import safe_name
 from kairos_net_vpn.members.node_lookup import find_node
 
 REQUESTS_TOPIC = "vpn-requests"

@@ -12,17 +12,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
-from kairos_core import (
-    DEFAULT_ROUTES,
-    Finding,
-    NetworkError,
-    NetworkHost,
-    PeerId,
-    Severity,
-    VpnSettings,
-    netlink,
-)
+from kairos_core import Finding, NetworkError, NetworkHost, PeerId, Severity, VpnSettings, netlink
 from kairos_core.model import Command, FindingKind, Remedy
+from kairos_core.net.vpn_settings import DEFAULT_ROUTES
 from kairos_net_vpn.host import exit_rules, masquerade
 from kairos_net_vpn.host.socket_marks import mark_sockets
 from kairos_net_vpn.members.admin_requests import ThisNode, names_of

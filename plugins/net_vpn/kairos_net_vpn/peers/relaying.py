@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
-from kairos_core import RateLimiter
+from kairos_core.net.rate_limit import RateLimiter
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.peer import Endpoint, Peer, Session
 from kairos_net_vpn.peers.table import Table

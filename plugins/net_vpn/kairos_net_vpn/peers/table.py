@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from kairos_core import Prefix, Prefixes
+from kairos_core import Prefix
+from kairos_core.net.prefixes import Prefixes
 from kairos_net_vpn.host.prefixes import Inside
 from kairos_net_vpn.peers.flow_cache import FlowCache, HostFlow
 from kairos_net_vpn.peers.peer import Peer, PendingHandshake, Session

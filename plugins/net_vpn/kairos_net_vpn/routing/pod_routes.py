@@ -6,7 +6,8 @@ import time
 from collections.abc import Iterable, Mapping
 from functools import partial
 
-from kairos_core import ConnectedNetwork, NetworkHost, Prefix
+from kairos_core import NetworkHost, Prefix
+from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_net_vpn.routing.flannel import read_pod_nodes
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.overlay.forwarding import read_sources, want_loose_reverse_path

@@ -18,7 +18,7 @@ import hmac
 import struct
 from collections.abc import Callable, Set
 
-from kairos_core import RateLimiter
+from kairos_core.net.rate_limit import RateLimiter
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.wireguard import spec, xchacha
 

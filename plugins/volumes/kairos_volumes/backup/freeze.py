@@ -11,7 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from kairos_sdk.host.processes import child_process, uninterrupted
+from kairos_core.host.threads import uninterrupted
+from kairos_sdk.host.processes import child_process
 from kairos_volumes.backup import freezer
 from kairos_volumes.pods import touch_mapped_files, writers
 from kairos_volumes.volume import Volume

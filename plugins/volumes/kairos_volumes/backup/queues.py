@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
-from kairos_sdk.host.processes import uninterrupted
+from kairos_core.host.threads import uninterrupted
 
 AT_ONCE = 2
 """Backups that run at the same time in each queue. Each needs the memory of one restic for each of its claims."""

@@ -14,7 +14,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import KairosError, Member, PeerId, seal_for
+from kairos_core import KairosError, Member, PeerId
+from kairos_core.crypto.seal import seal_for
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
 from kairos_sdk.host.blocking import finish_in_thread

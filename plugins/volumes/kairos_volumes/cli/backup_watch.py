@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from kairos_app.api.client import without_retries
+from kairos_app.api.retries import without_retries
 from kairos_sdk.transfers.retry import MAX_OUTAGE, StallTimer
 from kairos_sdk.transfers.watch import TransferState, TransferWatch
 from kairos_volumes.catalog.backups import Document

@@ -5,8 +5,9 @@ from __future__ import annotations
 import shlex
 from collections.abc import Collection, Mapping, Sequence
 
-from kairos_core import ControlError, unknown_name_message
+from kairos_core import ControlError
 from kairos_core.cluster.machine_lookup import MachineNames, match_machines
+from kairos_core.cluster.machine_names import unknown_name_message
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.places import Place
 from kairos_volumes.record import has_shrunk

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from kairos_app.api.client import without_retries
+from kairos_app.api.retries import without_retries
 from kairos_app.cli.output import print_line, printable
 from kairos_core import KairosError
 from kairos_core.interfaces.loss import Loss

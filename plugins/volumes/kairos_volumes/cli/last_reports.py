@@ -9,7 +9,7 @@ from contextlib import suppress
 
 import click
 
-from kairos_app.api.client import without_retries
+from kairos_app.api.retries import without_retries
 from kairos_core import ControlError
 from kairos_core.interfaces.loss import Loss
 from kairos_volumes.catalog.backups import Backup, Document

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from kairos_app.api.client import NotFoundError, without_retries
+from kairos_app.api.client import NotFoundError
+from kairos_app.api.retries import without_retries
 from kairos_core import ControlError
 from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.catalog.origins import Origins

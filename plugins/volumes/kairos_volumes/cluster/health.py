@@ -8,7 +8,8 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from kairos_core import Member, safe_name
+from kairos_core import Member
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, Remedy
 from kairos_volumes import finding_kinds
 from kairos_volumes.advice import mount_or_restore, restore_if, start_or_restore

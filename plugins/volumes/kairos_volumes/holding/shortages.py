@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, JobHost, Member, Severity, safe_name
+from kairos_core import Finding, JobHost, Member, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 from kairos_volumes.offline_holders import offline_holders

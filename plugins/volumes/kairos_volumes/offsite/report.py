@@ -14,7 +14,8 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core import Finding, JobHost, Metric, PeerId, Severity, safe_name
+from kairos_core import Finding, JobHost, Metric, PeerId, Severity
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.offsite_settings import SECTION
 from kairos_sdk.text import clean, format_age

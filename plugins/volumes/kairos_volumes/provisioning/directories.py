@@ -12,8 +12,9 @@ import re
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import Finding, PeerId, Severity, sync_to_disk
+from kairos_core import Finding, PeerId, Severity
 from kairos_core.model import Command, FindingKind, Remedy
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.mounts import mounts_of

@@ -8,7 +8,7 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import sync_to_disk
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree

@@ -22,14 +22,15 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from kairos_core import PeerId, ProtocolError, unseal
+from kairos_core import PeerId, ProtocolError
+from kairos_core.crypto.seal import unseal
 from kairos_core.host.damaged_files import read_json
+from kairos_core.host.threads import uninterrupted
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
 from kairos_sdk.host.heavy_work import MEMORY_TIMEOUT, HeavyWork
-from kairos_sdk.host.processes import uninterrupted
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import format_size
