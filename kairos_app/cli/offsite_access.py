@@ -5,14 +5,14 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
-from kairos_core.yaml.encoding import decode_text, read_line
+from kairos_core.yaml.encoding import decode_text, read_lines
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination, parse_destination
 
@@ -36,21 +36,27 @@ def ask_destination(text: str, *, endpoint: str = "", region: str = "", ca: str 
     No option takes the key, because every user of a machine can see the arguments of a process.
     """
     with disk_errors(f"read {ca}"):
-        certificate = decode_text(Path(ca).read_bytes(), is_lenient=True) if ca else ""
+        certificate = decode_text(Path(ca).read_bytes(), ca) if ca else ""
     certificate = re.sub(r"\r\n?", "\n", certificate)
     destination = parse_destination(text, endpoint=endpoint, region=region, ca=certificate)
     if not destination.is_bucket:
         return destination
-    access_key = os.environ.get("AWS_ACCESS_KEY_ID") or _ask("Access key ID", is_secret=False)
-    secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY") or _ask("Secret key", is_secret=True)
+    piped = _piped_lines()
+    access_key = os.environ.get("AWS_ACCESS_KEY_ID") or _ask("Access key ID", piped, is_secret=False)
+    secret_key = os.environ.get("AWS_SECRET_ACCESS_KEY") or _ask("Secret key", piped, is_secret=True)
     return destination.with_credentials(access_key, secret_key)
 
 
-def _ask(question: str, *, is_secret: bool) -> str:
+def _piped_lines() -> Iterator[str]:
+    """Yield the lines of standard input, which is read only when the first one is needed."""
+    yield from read_lines(sys.stdin.buffer, "standard input")
+
+
+def _ask(question: str, piped: Iterator[str], *, is_secret: bool) -> str:
     if sys.stdin.isatty():
         with redirect_stdout(sys.stderr):  # `input` writes the end of the prompt to standard output
             return str(click.prompt(question, hide_input=is_secret, err=True))
-    if line := read_line(sys.stdin.buffer):
+    if line := next(piped, ""):
         return line
     raise OperationError(
         "there is no terminal to ask for the access key. Set $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY"

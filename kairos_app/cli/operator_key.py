@@ -66,9 +66,9 @@ def parse_phrase(text: str, source: str = "the recovery phrase") -> bytes:
     return seed
 
 
-def read_phrase(stream: BinaryIO) -> str:
-    """Read a recovery phrase from a file or pipe, in any encoding that editors write. Raises OSError."""
-    return decode_text(stream.read(MAX_PHRASE), is_lenient=True)
+def read_phrase(stream: BinaryIO, source: str = "the recovery phrase") -> str:
+    """Read a recovery phrase from a file or pipe, as `decode_text` does. Raises OSError, ConfigError."""
+    return decode_text(stream.read(MAX_PHRASE), source)
 
 
 def _checksum(seed: bytes) -> bytes:
@@ -159,7 +159,7 @@ def _versions_of(file: Path) -> list[Path]:
 def _read(file: Path) -> Identity:
     try:
         with file.open("rb") as stream:
-            return Identity(parse_phrase(read_phrase(stream), str(file)))
+            return Identity(parse_phrase(read_phrase(stream, str(file)), str(file)))
     except OSError as error:
         raise ConfigError(f"cannot read the operator key {file}: {error.strerror}. Check its owner.") from None
 

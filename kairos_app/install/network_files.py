@@ -18,7 +18,6 @@ from kairos_core.errors import ConfigError
 from kairos_core.host.damaged_files import is_lines, is_whole, keep_copy, read_copy, read_intact
 from kairos_core.host.files import APPLIED_SETTINGS, write_whole
 from kairos_core.system.files import sync_to_disk
-from kairos_core.yaml.encoding import decode_text
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -53,7 +52,7 @@ def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/
             is_current = files_network(state, name) == name and current.exists()
             file = current if is_current else state / _ASIDE / name / APPLIED_SETTINGS
             if (content := _read_applied(file)) is not None:
-                return [*documents, (str(current), decode_text(content, is_lenient=True))]
+                return [*documents, (str(current), content.decode(errors="replace"))]
     return list(documents)
 
 

@@ -22,7 +22,7 @@ from kairos_app.kubeconfig.rewrite import (
     require_cluster,
     yaml_errors,
 )
-from kairos_core.yaml.parsers import compose_first
+from kairos_core.yaml.parsers import compose_documents
 
 MAX_NODES = 1_000_000
 """Values in a file, with each alias expanded; a cluster has about 30. A few nested aliases can stand for billions."""
@@ -136,11 +136,12 @@ def _require_same(root: Node, new: dict[str, list[dict[str, Any]]], name: str) -
 def _read(text: str) -> MappingNode:
     """Parse a kubeconfig as kubectl does: only its first document counts, and `kind` is optional."""
     with yaml_errors():
-        root, rest = compose_first(text, _Resolver)
-    if re.search(r"(?m)^(?!---|\.\.\.)[ \t]*[^\s#]|^--- +[^\s#]", rest):
+        documents = compose_documents(text, _Resolver)
+    if any(each.tag != _NULL for each in documents[1:]):
         raise NotAKubeconfig("it has a second YAML document, which kubectl ignores and a merge would lose")
-    if root is None or root.tag == _NULL:
+    if not documents or documents[0].tag == _NULL:
         return _read(_EMPTY)
+    root = documents[0]
     if not isinstance(root, MappingNode):
         raise NotAKubeconfig("it is not a mapping")
     if _text(root, "kind") not in ("", "Config"):

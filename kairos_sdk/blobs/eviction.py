@@ -57,7 +57,7 @@ def _files(flags: Sequence[str]) -> Iterator[Mapping[str, Any]]:
         paths += sorted(Path(directory).rglob("*.conf")) if directory else []
     for path in paths:
         with suppress(OSError, ValueError, yaml.YAMLError):
-            if isinstance(config := load_yaml(path.read_text()), dict):
+            if isinstance(config := load_yaml(path.read_bytes()), dict):
                 yield config
 
 

@@ -90,7 +90,7 @@ def _files_of(flags: Iterable[tuple[str, str]], disk: Disk) -> Iterator[Path]:
 def _read(files: Iterable[Path]) -> Iterator[Any]:
     for file in files:
         with suppress(OSError, ValueError, yaml.YAMLError):  # the kubelet reports it
-            yield load_yaml(file.read_text())
+            yield load_yaml(file.read_bytes())
 
 
 def _as_flags(configs: Iterable[object]) -> Iterator[tuple[str, str]]:

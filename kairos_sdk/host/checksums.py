@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 
+from kairos_core.errors import ConfigError, EngineError
 from kairos_core.yaml.encoding import decode_text
 
 _DIGEST = r"(?P<digest>[0-9a-fA-F]{64})"
@@ -18,6 +19,7 @@ def parse_checksums(content: bytes | str) -> dict[str, str]:
     """Return the digest of each listed file, in lower case, by its name without directories. Skips other lines.
 
     A digest without a name has the key "". Of several lines for one name, the last with the fewest directories wins.
+    Raises EngineError if the content is not text.
     """
     entries = sorted(_entries(content), key=lambda entry: -len(entry[0]))
     return {parts[-1]: digest for parts, digest in entries}
@@ -29,7 +31,10 @@ def parse_checksum_paths(content: bytes | str) -> dict[str, str]:
 
 
 def _entries(content: bytes | str) -> list[tuple[list[str], str]]:
-    text = content if isinstance(content, str) else decode_text(content, is_lenient=True)
+    try:
+        text = content if isinstance(content, str) else decode_text(content, "the checksum file")
+    except ConfigError as error:
+        raise EngineError(str(error)) from None
     entries = []
     for line in text.replace("\ufeff", "").splitlines():
         if found := _UNTAGGED.fullmatch(line.strip()) or _TAGGED.fullmatch(line.strip()):

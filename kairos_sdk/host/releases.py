@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from cryptography.hazmat.primitives.serialization import load_ssh_public_key
 
 from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import decode_text
 from kairos_sdk.host.checksums import parse_checksums
 from kairos_sdk.host.download import Downloader, Timeouts
 from kairos_sdk.host.netrc_login import LOGIN_ADVICE
@@ -72,7 +73,7 @@ def is_signed(content: bytes, signature: bytes, public_key: bytes) -> bool:
     Raises ConfigError if that is not an Ed25519 public key.
     """
     try:
-        key = load_ssh_public_key(public_key.strip())
+        key = load_ssh_public_key(decode_text(public_key, "the release key").strip().encode())
     except (ValueError, UnsupportedAlgorithm):
         key = None
     if not isinstance(key, Ed25519PublicKey):

@@ -57,7 +57,7 @@ def test_a_key_that_another_thread_creates_is_announced_in_a_log_without_its_phr
     assert format_phrase(bytes(32)) not in log
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
 def test_an_operator_key_is_read_as_any_editor_saves_it(encoding, operator_key_file):
     content = f"# Schlüssel\r\n\x1b[32m{format_phrase(bytes(32))}\x1b[0m\r\n".encode(encoding)
     recovered = run("operator", "recover", typed=content)

@@ -1,4 +1,4 @@
-"""The encoding of a file is detected, and decoding errors name their position."""
+"""Files from Windows are read like others, and a decoding error names its line."""
 
 import pytest
 
@@ -18,14 +18,10 @@ def test_a_dos_end_of_file_marker_is_removed() -> None:
     assert decode_text(b"a: 1\r\n\x1a") == "a: 1\r\n"
 
 
-def test_a_file_in_a_windows_encoding_gives_an_error_with_the_line_number() -> None:
-    with pytest.raises(ConfigError, match=r"^is not UTF-8 text: byte 30 is invalid \(line 2, 0xdf; perhaps a Windows"):
-        decode_text(TEXT.encode("cp1252"))
-
-
-def test_a_truncated_utf_16_character_is_an_error() -> None:
-    with pytest.raises(ConfigError, match=r"^begins as UTF-16 text, but byte 5 is invalid\. Save it as UTF-8\."):
-        decode_text("\ufeffa".encode("utf-16-le") + b"x")
+@pytest.mark.parametrize("raw", [TEXT.encode("cp1252"), TEXT.encode("utf-16")[:-3]], ids=["code page", "cut"])
+def test_an_undecodable_file_gives_an_error_with_its_name_and_the_line(raw: bytes) -> None:
+    with pytest.raises(ConfigError, match=r"^a is not UTF-8 text: line 2 has an invalid byte\. Save it as UTF-8\.$"):
+        decode_text(raw, "a")
 
 
 @pytest.mark.parametrize("raw", [b"", b"\0", b"a", b"\xff\xfe", b"\xff\xfe\0\0"])

@@ -6,13 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from kairos_core.errors import EngineError
 from kairos_sdk.host.checksums import parse_checksums
 
 SUM, NAME = "0a" * 32, "kairos-1.0.0-linux-amd64.tar.gz"
 SCRIPT = (Path(__file__).parents[2] / "plugins/deploy/kairos_deploy/builder/files/install.sh").read_text()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "cp1252"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 @pytest.mark.parametrize(
     "form",
     [
@@ -36,3 +37,8 @@ def test_a_checksum_is_found_in_any_form(form, encoding, tmp_path):
 
 def test_the_file_beside_the_list_wins_over_its_namesake_in_a_directory():
     assert parse_checksums(f"{SUM}  k3s\n{'b' * 64}  arm64/k3s\n{SUM}  -\nabc  short\n") == {"k3s": SUM, "": SUM}
+
+
+def test_an_undecodable_checksum_file_is_an_error_and_not_an_empty_list():
+    with pytest.raises(EngineError, match="the checksum file is not UTF-8 text"):
+        parse_checksums(f"# Prüfsummen\n{SUM}  k3s\n".encode("cp1252"))

@@ -43,9 +43,9 @@ def test_a_missing_config_file_is_an_error_if_the_user_specified_it(tmp_path: Pa
         read_documents([tmp_path / "x"])
 
 
-def test_the_error_for_a_binary_file_gives_the_byte_offset(tmp_path: Path) -> None:
+def test_the_error_for_a_binary_file_gives_the_line(tmp_path: Path) -> None:
     (tmp_path / "x").write_bytes(b"ab\xff")
-    with pytest.raises(ConfigError, match="is not UTF-8 text: byte 3 is invalid"):
+    with pytest.raises(ConfigError, match="is not UTF-8 text: line 1 has an invalid byte"):
         read_documents([tmp_path / "x"])
 
 

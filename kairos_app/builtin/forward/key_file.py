@@ -21,7 +21,7 @@ def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None
     if file is None:
         return None
     with file.open("rb") as opened:
-        text = decode_text(opened.read(400), is_lenient=True).strip()
+        text = decode_text(opened.read(400), str(file)).strip()
     if not re.fullmatch("[0-9a-fA-F]{64}", text):
         raise click.BadParameter(f"{file} must contain 64 hexadecimal digits. Create it with: openssl rand -hex 32")
     return bytes.fromhex(text)

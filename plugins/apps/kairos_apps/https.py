@@ -74,7 +74,7 @@ def trust(api: str | None) -> None:
 @api_option
 def untrust(file: BinaryIO | None, api: str | None) -> None:
     """Undo `kairos https trust`. FILE is a saved root certificate, for a cluster that is gone."""
-    root = decode_text(file.read(), is_lenient=True) if file else _root(ApiClient(api))
+    root = decode_text(file.read(), file.name) if file else _root(ApiClient(api))
     with _stores(root) as stores:
         for store in _change_each(list(filter(TrustStore.has_certificate, stores)), is_trusted=False):
             click.echo(f"Removed the root certificate from {store.name}.")

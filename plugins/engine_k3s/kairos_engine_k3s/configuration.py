@@ -15,6 +15,8 @@ from typing import Any
 import yaml
 
 from kairos_core import EngineError, ServiceSettings
+from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import decode_text
 from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
 from kairos_engine_k3s.arguments import SHORT, parse_arguments
 from kairos_sdk.service.arguments import Argument
@@ -60,10 +62,10 @@ def _file_of(block: ServiceSettings) -> str:
 
 def _mapping(file: Path) -> Mapping[str, Any]:
     try:
-        document = as_go_reads(load_verbatim(file.read_text())) or {}
+        document = as_go_reads(load_verbatim(decode_text(file.read_bytes()))) or {}
     except OSError:
         return {}
-    except (yaml.YAMLError, UnicodeDecodeError):
+    except (yaml.YAMLError, ConfigError):
         raise EngineError(f"{file} is not valid YAML, so k3s would not start. Fix or remove it.") from None
     if not isinstance(document, dict):
         raise EngineError(f"{file} is not a YAML mapping, so k3s would not start. Fix or remove it.")

@@ -12,6 +12,8 @@ from typing import Any
 import yaml
 
 from kairos_core import EngineError, SecretStr
+from kairos_core.errors import ConfigError
+from kairos_core.yaml.encoding import decode_text
 from kairos_core.yaml.verbatim import dump_yaml, load_verbatim
 from kairos_engine_k3s.launch import HOME, Launch
 from kairos_engine_k3s.registry_settings import Access, Registries
@@ -74,10 +76,10 @@ def _given(**values: Any) -> dict[str, Any]:
 def _read(file: Path) -> dict[str, Any]:
     """Read the user's file. A password such as 007 keeps its spelling."""
     try:
-        document = load_verbatim(file.read_text())
+        document = load_verbatim(decode_text(file.read_bytes()))
     except (FileNotFoundError, PermissionError):  # `kairos plan` needs no root
         document = None
-    except (OSError, yaml.YAMLError, UnicodeDecodeError):
+    except (OSError, yaml.YAMLError, ConfigError):
         raise EngineError(f"{file} is unreadable or not valid YAML. Fix or remove it.") from None
     if not isinstance(document, dict | None):
         raise EngineError(f"{file} is not a YAML mapping. Fix or remove it.")
