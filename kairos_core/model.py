@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
-from functools import lru_cache, wraps
+from functools import lru_cache
 from ipaddress import ip_address
-from typing import Any, ClassVar, Self, TypeVar
+from typing import ClassVar, Self
 
 from kairos_core.errors import EngineError
 from kairos_core.settings import SecretStr
@@ -20,7 +20,6 @@ READY_TIMEOUT = 600.0
 """Seconds that Kubernetes may take to become ready while its process runs. A Raspberry Pi can need over five minutes.
 A higher value delays the rollback of a change with which Kubernetes hangs; a crash has shorter limits."""
 
-_Status = TypeVar("_Status")
 
 _BASE58 = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 # libp2p: identity multihash (0x00, 36 bytes) of the protobuf {type: Ed25519 (1), data: 32 bytes}
@@ -233,8 +232,9 @@ class NodePlan:
     tls_names: tuple[str, ...] = ()
     worker_token: SecretStr | None = None
     revocations: int = 0  # for masters: when it increases, the engine rotates the worker token if it can
-    pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)  # for workers; see `EngineStatus`
-    lacks_reserve: bool = field(default=False, kw_only=True)  # the cluster keeps no memory back; see `EngineStatus`
+    _: KW_ONLY
+    pod_ranges: tuple[str, ...] = ()  # for workers; see `EngineStatus`
+    lacks_reserve: bool = False  # the cluster keeps no memory back; see `EngineStatus`
 
     def check(self) -> None:
         """Raise EngineError if this Kubernetes configuration is invalid for every engine."""
@@ -281,9 +281,10 @@ class Inbound:
     ports: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
     api: tuple[str, ...] = (f"{API_PORT}/tcp",)
-    has_custom_cni: bool = field(default=False, kw_only=True)
-    bindings: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)
-    server_port: int = field(default=API_PORT, kw_only=True, compare=False)
+    _: KW_ONLY
+    has_custom_cni: bool = False
+    bindings: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    server_port: int = field(default=API_PORT, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,10 +371,11 @@ class Finding:
     verdict: Severity
     message: str
     remedy: str = ""
-    code: str = field(default="", kw_only=True)  # the kind of problem, such as "backup-too-old"
-    subject: str = field(default="", kw_only=True)  # the machine, volume, application or Service that has the problem
-    commands: tuple[str, ...] = field(default=(), kw_only=True)  # those that `remedy` names, in its order
-    kind: FindingKind | None = field(default=None, kw_only=True, compare=False)  # sets `code`
+    _: KW_ONLY
+    code: str = ""  # the kind of problem, such as "backup-too-old"
+    subject: str = ""  # the machine, volume, application or Service that has the problem
+    commands: tuple[str, ...] = ()  # those that `remedy` names, in its order
+    kind: FindingKind | None = field(default=None, compare=False)  # sets `code`
 
     def __post_init__(self) -> None:
         if self.kind is not None:
@@ -423,30 +425,6 @@ class AddressRange:
     setting: str
 
 
-def _with_first_argument_order(cls: type[_Status]) -> type[_Status]:
-    """Let the `EngineStatus` constructor also accept its positional arguments in their old order.
-
-    The old order is `(state, message, join_token, kubeconfig, nodes)`.
-
-    In that order the fifth argument is a sequence, not a secret. With only four, the fourth is the kubeconfig if it
-    looks like one, or if the state is ready and no kubeconfig keyword is given: a ready master always reports one.
-    """
-    init = cls.__init__
-
-    @wraps(init)
-    def accept_both(self: _Status, /, *args: Any, **kwargs: Any) -> None:
-        if len(args) == 5 and isinstance(args[4], tuple | list):
-            args = (*args[:3], None, *args[3:])
-        elif len(args) == 4 and args[3] is not None and "kubeconfig" not in kwargs:
-            is_kubeconfig = args[0] == EngineState.READY or "clusters" in args[3].get_secret_value()
-            args = (*args[:3], None, args[3]) if is_kubeconfig else args
-        init(self, *args, **kwargs)
-
-    cls.__init__ = accept_both  # type: ignore[assignment,method-assign]
-    return cls
-
-
-@_with_first_argument_order
 @dataclass(frozen=True, slots=True)
 class EngineStatus:
     """The status of the Kubernetes engine: a state, a message and, on a ready master, the join tokens and kubeconfig.
@@ -461,16 +439,17 @@ class EngineStatus:
 
     state: EngineState
     message: str = ""
-    join_token: SecretStr | None = field(default=None)
-    worker_token: SecretStr | None = field(default=None)
-    kubeconfig: SecretStr | None = field(default=None)
+    join_token: SecretStr | None = None
+    worker_token: SecretStr | None = None
+    kubeconfig: SecretStr | None = None
     nodes: tuple[str, ...] = ()
     port: int = API_PORT  # of the API server, as in `kubeconfig`; kubectl and `Join.server` use it
     pods: PodNetworks | None = None
-    lacks_pod_network: bool = field(default=False, kw_only=True)
-    finding: Finding | None = field(default=None, kw_only=True)
-    pod_ranges: tuple[str, ...] = field(default=(), kw_only=True)
-    lacks_reserve: bool = field(default=False, kw_only=True)
+    _: KW_ONLY
+    lacks_pod_network: bool = False
+    finding: Finding | None = None
+    pod_ranges: tuple[str, ...] = ()
+    lacks_reserve: bool = False
 
 
 class Reachability(StrEnum):
@@ -482,6 +461,3 @@ class Reachability(StrEnum):
     SYMMETRIC = "symmetric"  # a NAT with a different external port for each destination
     NAT = "nat"  # cone or symmetric: too few replies to tell which
     BLOCKED = "blocked"  # no external host replies
-
-
-Verdict = Severity  # an earlier name, which stays supported

@@ -184,11 +184,10 @@ def quoted(names: list[str]) -> str:
 
 
 def flat_exports() -> Iterator[str]:
-    """Yield a table of the names that `kairos_core` exports and defines, grouped by the module that defines them."""
+    """Yield a table of the names that `kairos_core` exports, grouped by the module that defines them."""
     yield "| subject | names |\n|---|---|"
     for module, names in kairos_core._EXPORTS.items():
-        if module.startswith("kairos_core."):
-            yield f"| {module.removeprefix('kairos_core.')} | {quoted(names.split())} |"
+        yield f"| {module} | {quoted(names.split())} |"
 
 
 def public_modules(package: str) -> Iterator[ModuleType]:

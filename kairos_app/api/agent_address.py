@@ -41,7 +41,7 @@ class Endpoint:
 
     socket: str | None
     address: Address | None
-    is_named: bool = field(default=False, kw_only=True, compare=False)
+    is_named: bool = field(default=False, compare=False)
 
     @classmethod
     def parse(cls, text: str) -> Endpoint:

@@ -46,7 +46,7 @@ class Authenticator:
     hosts: frozenset[str] = LOCAL_NAMES
     open_reads: bool = True  # False when listening beyond loopback
     any_address: bool = False  # True when listening on all addresses
-    sessions: Sessions = field(default_factory=Sessions, kw_only=True, repr=False, compare=False)
+    sessions: Sessions = field(default_factory=Sessions, repr=False, compare=False)
 
     def check_origin(self, headers: Headers, *, is_visit: bool = False) -> None:
         """Refuse requests from web pages of other sites. Raises Refusal (403).

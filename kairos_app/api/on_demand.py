@@ -32,8 +32,6 @@ from kairos_core.version import __version__, version_numbers
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.system.processes import start_detached
 
-__all__ = ["ClusterBridge"]
-
 IDLE_VARIABLE = "KAIROS_BRIDGE_IDLE"
 """The environment variable with the seconds after which an unused bridge stops. 0 means never."""
 

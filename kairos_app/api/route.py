@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import Any
 
 from starlette.responses import Response
@@ -46,8 +46,9 @@ class Call:
     query: Mapping[str, str]
     body: bytes
     stopping: asyncio.Event  # set when the server stops, so that streams end
-    is_remote: bool = field(default=False, kw_only=True)  # the client may be on another machine
-    caller: Caller | None = field(default=None, kw_only=True, repr=False)  # not for plugins: use `is_signed_in`
+    _: KW_ONLY
+    is_remote: bool = False  # the client may be on another machine
+    caller: Caller | None = field(default=None, repr=False)  # not for plugins: use `is_signed_in`
 
     @property
     def is_signed_in(self) -> bool:
@@ -74,8 +75,9 @@ class Route:
     body: Any = None
     is_secret: bool = False
     media: str = "application/json"
-    is_static: bool = field(default=False, kw_only=True)  # a file of a web page: needs no token, not in openapi.json
-    max_body: int | None = field(default=None, kw_only=True)  # bytes of the request body, instead of 64 KiB
+    _: KW_ONLY
+    is_static: bool = False  # a file of a web page: needs no token, not in openapi.json
+    max_body: int | None = None  # bytes of the request body, instead of 64 KiB
 
     @property
     def takes_body(self) -> bool:

@@ -56,8 +56,8 @@ class Served:
 
     endpoints: tuple[str, ...]
     port: int | None
-    sessions: Sessions = field(default_factory=Sessions, kw_only=True, repr=False, compare=False)
-    state: ServerState = field(default_factory=ServerState, kw_only=True, repr=False, compare=False)
+    sessions: Sessions = field(default_factory=Sessions, repr=False, compare=False)
+    state: ServerState = field(default_factory=ServerState, repr=False, compare=False)
 
 
 @asynccontextmanager

@@ -7,13 +7,11 @@ import click
 from kairos_app.cli.testkit_hint import missing_kit
 from kairos_core.errors import PluginError
 
-__all__ = ["demo"]
-
 if find_spec("kairos_testing") is not None:
-    from kairos_testing.demo.command import demo
+    from kairos_testing.demo.command import demo as demo  # noqa: PLC0414 - the command table finds it here
 else:
 
     @click.command(context_settings={"ignore_unknown_options": True, "allow_extra_args": True})
     def demo() -> None:
         """Run a demo cluster in namespaces on this machine. Needs kairos-testing."""
-        raise PluginError(missing_kit("kairos demo"))
+        raise PluginError(missing_kit())

@@ -10,11 +10,11 @@ from kairos_app.install.origin import requirement_of, requirement_template
 from kairos_app.install.versions import running_tree
 
 
-def missing_kit(needed_by: str) -> str:
+def missing_kit() -> str:
     """Return the error message for a missing kairos-testing package, with the command that installs it."""
     if running_tree():
         return (
-            f"{needed_by} needs kairos-testing, which is not part of a release. In a virtual environment, with the URL "
+            "kairos demo needs kairos-testing, which is not part of a release. In a virtual environment, with the URL "
             "of Kairos' Git repository, run: pip install 'kairos-core[default,testing] @ git+URL'"
         )
     installer = [sys.executable, "-m", "pip", "install"]
@@ -28,4 +28,4 @@ def missing_kit(needed_by: str) -> str:
     if requirement.startswith("git+"):
         requirement = f"kairos-testing @ {requirement}"
     command = shlex.join([*installer, requirement])
-    return f"{needed_by} needs kairos-testing, which is not installed. {action}: {command}"
+    return f"kairos demo needs kairos-testing, which is not installed. {action}: {command}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any
 
 from kairos_app.health.operator_keys import ADDING_A_KEY
@@ -62,8 +62,9 @@ class MachineStatus:
     silent_since: float | None = None  # Unix time; None also if it became unreachable before this agent started
     has_voted: bool = False
     reach: Connectivity = field(default_factory=Connectivity)
-    details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)  # `Job.machine_details`
-    lacks_pod_network: bool = field(default=False, kw_only=True)  # see `EngineStatus`
+    _: KW_ONLY
+    details: Mapping[str, str | int] = field(default_factory=dict, hash=False)  # `Job.machine_details`
+    lacks_pod_network: bool = False  # see `EngineStatus`
 
     def names(self, *, preference: int = 0) -> MachineNames:
         """Describe the machine for `find_machine`."""
@@ -92,14 +93,15 @@ class NodeStatus:
     quorum: int = 0  # votes needed to elect a cluster
     expected: int = 0  # the node count in the token; 0 if it has none
     nat: str = ""  # one sentence: how peers in other networks reach this node; empty if unknown
-    network_hash: str = field(default="", kw_only=True)  # public, in hexadecimal: equal on all members of one network
-    facts: Mapping[str, str] = field(default_factory=dict, kw_only=True)  # the lines of `Job.facts`, by label
-    needed: int = field(default=0, kw_only=True)  # machines that must be online before the election starts
-    findings: tuple[Finding, ...] = field(default=(), kw_only=True)  # the problems that the status shows
-    activities: tuple[Activity, ...] = field(default=(), kw_only=True)  # the work in progress in the cluster
-    searching: str = field(default="", kw_only=True)  # why this machine expects to reach a cluster soon, or ""
-    has_external_datastore: bool = field(default=False, kw_only=True)  # the cluster's objects are in a database
-    is_engine_settled: bool = field(default=False, kw_only=True)  # Kubernetes has tried this agent's configuration
+    _: KW_ONLY
+    network_hash: str = ""  # public, in hexadecimal: equal on all members of one network
+    facts: Mapping[str, str] = field(default_factory=dict)  # the lines of `Job.facts`, by label
+    needed: int = 0  # machines that must be online before the election starts
+    findings: tuple[Finding, ...] = ()  # the problems that the status shows
+    activities: tuple[Activity, ...] = ()  # the work in progress in the cluster
+    searching: str = ""  # why this machine expects to reach a cluster soon, or ""
+    has_external_datastore: bool = False  # the cluster's objects are in a database
+    is_engine_settled: bool = False  # Kubernetes has tried this agent's configuration
 
 
 class NotGrantedError(ControlError):

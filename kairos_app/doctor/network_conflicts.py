@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_address, ip_network
 
 from kairos_app.doctor.pod_ip_versions import examine_pod_ip_versions
@@ -36,9 +36,9 @@ class HostNetworks:
     """This machine's addresses."""
 
     cards: Sequence[InterfaceAddress]
-    versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    versions: frozenset[int] = frozenset()
     """The IP versions in which this machine reaches other sites."""
-    allows_ipv6: bool = field(default=True, kw_only=True)
+    allows_ipv6: bool = True
     """Whether the kernel lets new interfaces have IPv6 addresses."""
 
     @property

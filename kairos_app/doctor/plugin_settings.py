@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 
 from kairos_core.agent.assembly import Parts, make_parts, no_transport
@@ -42,8 +42,9 @@ class PluginProblems:
     missing: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     turned_off: set[tuple[str, str]] = field(default_factory=set)
-    misspelt: list[str] = field(default_factory=list, kw_only=True)
-    failed: dict[str, str] = field(default_factory=dict, kw_only=True)
+    _: KW_ONLY
+    misspelt: list[str] = field(default_factory=list)
+    failed: dict[str, str] = field(default_factory=dict)
 
 
 def check_plugin_settings(documents: Documents) -> PluginProblems:

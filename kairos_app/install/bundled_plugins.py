@@ -22,17 +22,6 @@ from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
 from kairos_core.version import version_numbers
 
-__all__ = [
-    "OFFICIAL",
-    "WITH",
-    "WITHOUT",
-    "agreed_plugins",
-    "describe_plugins",
-    "distribution_name",
-    "is_older",
-    "third_party_versions",
-]
-
 PACKAGES = "lib/python3/dist-packages"
 OMITTED_PACKAGES = "lib/python3/omitted"
 KEPT_PACKAGES = "lib/python3/kept"

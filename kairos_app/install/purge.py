@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_app.install.installer import Installation
@@ -31,7 +31,7 @@ class Leftovers:
     run: Path
     logs: tuple[Path, ...] = ()
     networks: tuple[Network, ...] = ()
-    remove_jobs: Callable[[], list[str]] = field(default=list, kw_only=True)
+    remove_jobs: Callable[[], list[str]] = list
 
 
 async def remove_all(remains: Leftovers) -> list[str]:

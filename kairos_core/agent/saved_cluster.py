@@ -10,7 +10,7 @@ import shutil
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.agent.assembly import operator_of
@@ -52,7 +52,7 @@ class SavedCluster:
     situation: Situation
     addresses: Mapping[PeerId, Sequence[Address]]
     """Where the agents of the machines have listened. The first address of each is its own, and not its router's."""
-    neighbours: frozenset[PeerId] = field(default=frozenset(), kw_only=True)
+    neighbours: frozenset[PeerId] = frozenset()
     """The machines with the same site and router as this one. The private address of any other may be anybody's."""
 
 

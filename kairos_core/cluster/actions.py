@@ -72,9 +72,9 @@ class Actions:
     phase: Phase = Phase.DISCOVERING
     message: str = ""
     wake_at: float = float("inf")
-    restore: Restore | None = field(default=None, kw_only=True)  # replace this machine's datastore
-    is_held: bool = field(default=False, kw_only=True)  # it keeps an old control plane until `kairos cluster adopt`
-    needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for before the election, or 0
+    restore: Restore | None = None  # replace this machine's datastore
+    is_held: bool = False  # it keeps an old control plane until `kairos cluster adopt`
+    needed: int = 0  # the number of nodes that it waits for before the election, or 0
 
 
 def with_durable(base: Actions, **changes: Any) -> Actions:

@@ -43,12 +43,12 @@ class DurableState:
     past: tuple[str, ...] = ()  # the clusters of earlier generations, in the history of this node's cluster
     leaving: Leaving = Leaving.NO  # the administrator wants this machine to leave the network permanently
     tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
-    origin: str = field(default="", kw_only=True)  # the restore that this master's data comes from
-    is_demoted: bool = field(default=False, kw_only=True)  # outdated data is here until it has run as a worker
-    replaces: str = field(default="", kw_only=True)  # the peer id of the machine that this one has taken over from
-    name: str = field(default="", kw_only=True)  # that machine's name, if it is not this machine's host name
-    uptime: Uptime | None = field(default=None, kw_only=True)  # of the cluster in `runs`
-    verdicts: tuple[Verdict, ...] = field(default=(), kw_only=True)  # on the clusters that have met in this network
+    origin: str = ""  # the restore that this master's data comes from
+    is_demoted: bool = False  # outdated data is here until it has run as a worker
+    replaces: str = ""  # the peer id of the machine that this one has taken over from
+    name: str = ""  # that machine's name, if it is not this machine's host name
+    uptime: Uptime | None = None  # of the cluster in `runs`
+    verdicts: tuple[Verdict, ...] = ()  # on the clusters that have met in this network
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:

@@ -42,9 +42,9 @@ class LocalState:
     worker_token: SecretStr | None = None  # the separate join token for workers, if masters share one
     is_dismissed: bool = False  # this process has removed Kubernetes from the machine
     is_stopped: bool = False  # this process has stopped Kubernetes and kept its data
-    restored: Restore | None = field(default=None, kw_only=True)  # the snapshot that this process has restored
-    unix_now: float = field(default=0.0, kw_only=True)  # the wall time of this step
-    slept: float = field(default=0.0, kw_only=True)  # seconds of suspend, which the monotonic time omits
-    behind: float | None = field(default=None, kw_only=True)  # since when another cluster is ahead (monotonic)
-    stopwatch: Stopwatch | None = field(default=None, kw_only=True)  # continues `durable.uptime`
-    published_age: Age | None = field(default=None, kw_only=True)  # None unless there is another cluster
+    restored: Restore | None = None  # the snapshot that this process has restored
+    unix_now: float = 0.0  # the wall time of this step
+    slept: float = 0.0  # seconds of suspend, which the monotonic time omits
+    behind: float | None = None  # since when another cluster is ahead (monotonic)
+    stopwatch: Stopwatch | None = None  # continues `durable.uptime`
+    published_age: Age | None = None  # None unless there is another cluster

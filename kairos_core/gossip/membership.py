@@ -77,10 +77,10 @@ class MemberState:
     probed_at: float = -1e9  # when that probe began
     overdue: tuple[tuple[int, float], ...] = ()  # nonce and start of the last probes without a direct answer
     timeout_scale: float = 1.0  # above 1 while its answers come late; see `late_answers`
-    is_metered: bool = field(default=False, kw_only=True)  # its entry asks for fewer probes; see `metered_probes`
-    last_source: Address | None = field(default=None, kw_only=True)  # the last address that worked
-    published: tuple[Address, ...] = field(default=(), kw_only=True)  # in its latest entry
-    is_direct: bool = field(default=False, kw_only=True)  # its last answer came without a relay or a helper
+    is_metered: bool = False  # its entry asks for fewer probes; see `metered_probes`
+    last_source: Address | None = None  # the last address that worked
+    published: tuple[Address, ...] = ()  # in its latest entry
+    is_direct: bool = False  # its last answer came without a relay or a helper
 
     def took(self, seconds: float) -> None:
         """Update the peer's round-trip time with a new measurement.

@@ -27,9 +27,9 @@ class Situation:
     decision: Decision | None = None
     arriving: frozenset[PeerId] = frozenset()  # nodes in the ledger that have not had time to answer yet
     is_linked: bool = True  # a cable or Wi-Fi is connected
-    deleted: frozenset[PeerId] = field(default=frozenset(), kw_only=True)  # from Kubernetes, according to the masters
+    deleted: frozenset[PeerId] = frozenset()  # from Kubernetes, according to the masters
     # The names of the machines that the cluster expects, although their ledger entries have expired.
-    expired: Mapping[PeerId, str] = field(default_factory=dict, kw_only=True)
+    expired: Mapping[PeerId, str] = field(default_factory=dict)
 
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, or its short peer id if the name is not a valid host name."""

@@ -28,7 +28,3 @@ __all__ = [
     "Transport",
     "TransportHost",
 ]
-
-# Earlier names, which stay supported.
-Beacon = DiscoveryHost
-BeaconNames = RendezvousNames

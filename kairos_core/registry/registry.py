@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from kairos_core.config import Config
     from kairos_core.interfaces import Engine
 
-__all__ = ["GROUP", "Kind", "PluginRegistry", "Provider", "Record", "load_engine", "load_plugins"]
+__all__ = ["load_engine"]
 
 _IRREPLACEABLE = (Kind.ENGINE, Kind.TRANSPORT)
 

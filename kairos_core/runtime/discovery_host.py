@@ -7,7 +7,7 @@ import contextlib
 import socket
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -40,7 +40,7 @@ class SharedResources:
     knock: Callable[[Address], None]
     state_directory: Path
     seen: Callable[[Address | None], None] = lambda _: None
-    sessions: Sessions | None = field(default=None, kw_only=True)
+    sessions: Sessions | None = None
 
     @contextlib.contextmanager
     def lane(self, receive: Receive) -> Iterator[Send]:

@@ -40,7 +40,7 @@ class Attachments:
     changed: Callable[[], None] = field(default=lambda: None)
     settle: Callable[[], None] = field(default=lambda: None)
     """Chooses the LAN address again, based on the peers found. Call it before Kubernetes gets the address."""
-    subnet: IPv4Network | None = field(default=None, kw_only=True)
+    subnet: IPv4Network | None = None
     """The range of the VPN that `address` is in, if it is known."""
 
 

@@ -18,8 +18,8 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
-from kairos_core.host.files import sync_to_disk
 from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
+from kairos_core.system.files import sync_to_disk
 from kairos_core.version import is_older, release_order, version_numbers
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.etcd_versions import etcd_step_problem

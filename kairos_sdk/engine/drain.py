@@ -11,7 +11,7 @@ import json
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -77,8 +77,9 @@ class Kubectl:
     """
 
     command: tuple[str, ...]
-    ignore_budgets: bool = field(default=False, kw_only=True)
-    variables: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
+    _: KW_ONLY
+    ignore_budgets: bool = False
+    variables: Mapping[str, str] = field(default_factory=dict, hash=False)
 
     async def node(self, name: str) -> ClusterNode | None:
         """Return the node of this name, or None if there is none. Raises EngineError.

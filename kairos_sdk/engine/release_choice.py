@@ -16,8 +16,6 @@ from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.engine.release_names import channel_name
 from kairos_sdk.errors import OperationError
 
-__all__ = ["Choice", "InstallSettings", "ReleaseChooser", "UnknownVersionError"]
-
 STABLE = "stable"
 
 

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["channel_name", "release_name"]
-
 
 def release_name(version: str, first_build: str = "") -> str | None:
     """Return a release's full name, such as v1.34.3+k3s1, or None if `version` is not a release of this engine.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePosixPath
 from urllib.parse import quote
 
@@ -44,7 +44,7 @@ class LocalFile:
     path: Path
     blob: Blob
     is_verified: bool
-    checksums: str = field(default="", kw_only=True)
+    checksums: str = ""
 
 
 class ReleaseSource:

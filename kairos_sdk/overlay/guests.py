@@ -49,7 +49,7 @@ class Guest:
     endpoint: str | None = None
     routes: tuple[str, ...] = ()
     keepalive: int = 0
-    access: GuestAccess = field(default_factory=GuestAccess, kw_only=True)
+    access: GuestAccess = field(default_factory=GuestAccess)
 
     @property
     def document(self) -> dict[str, Any]:

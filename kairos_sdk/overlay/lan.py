@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 from kairos_core.host import netlink
 from kairos_core.host.lan_addresses import routed_versions
@@ -19,7 +19,7 @@ class Lan:
     mtu: int = 1500
     """Bytes; the smallest MTU of the interfaces that have these addresses."""
     networks: tuple[ConnectedNetwork, ...] = ()
-    versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    versions: frozenset[int] = frozenset()
     """The IP versions in which this machine reaches other sites."""
 
 

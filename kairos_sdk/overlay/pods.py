@@ -31,7 +31,7 @@ class PodPrefixes:
 
     own: tuple[Prefix, ...] = ()
     ranges: tuple[Prefix, ...] = ()
-    has_fallback: bool = field(default=True, kw_only=True)
+    has_fallback: bool = True
 
     @property
     def document(self) -> dict[str, Any]:

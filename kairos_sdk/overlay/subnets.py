@@ -47,7 +47,7 @@ class RouteFilter:
     accepted: tuple[Prefix, ...]
     barred: tuple[tuple[Prefix, str], ...] = ()
     underlay: Mapping[IPv4Address | IPv6Address, PeerId] = field(default_factory=dict)
-    limit: int = field(default=MAX_ACCEPTED, kw_only=True)  # prefixes accepted from all nodes together
+    limit: int = MAX_ACCEPTED  # prefixes accepted from all nodes together
 
     @cached_property
     def underlay_addresses(self) -> list[tuple[int, int, str]]:

@@ -42,7 +42,7 @@ class RoutePolicy:
     accepted: tuple[Prefix, ...] = ()  # accept_routes
     router: IPv4Address | None = None  # env.ROUTER
     offered: tuple[Prefix, ...] = ()  # routes
-    limit: int = field(default=MAX_ACCEPTED, kw_only=True)  # prefixes accepted from all nodes together
+    limit: int = MAX_ACCEPTED  # prefixes accepted from all nodes together
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 
 from kairos_core.settings import SecretStr
 
@@ -34,8 +34,9 @@ class File:
     path: str
     content: str = field(repr=False)
     mode: int = 0o600
-    restarts: bool = field(default=True, kw_only=True)
-    is_copy: bool = field(default=False, kw_only=True)
+    _: KW_ONLY
+    restarts: bool = True
+    is_copy: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,11 +62,12 @@ class Service:
     documentation: str = "https://kubernetes.io"
     block: str = "engine's"
     notifies: bool = False
-    no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
-    guard: tuple[str, str] | None = field(default=None, kw_only=True)
-    backdated: str = field(default="", kw_only=True)
-    needs_home: bool = field(default=False, kw_only=True)
-    mounts: str = field(default="", kw_only=True)
+    _: KW_ONLY
+    no_proxy: tuple[str, ...] | None = ()
+    guard: tuple[str, str] | None = None
+    backdated: str = ""
+    needs_home: bool = False
+    mounts: str = ""
 
     def mounts_command(self, *, waits: bool) -> tuple[str, ...]:
         """Return a command that fails, or `waits`, while one of the `mounts` is missing; empty if there are none."""

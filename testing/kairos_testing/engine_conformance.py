@@ -14,7 +14,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -77,8 +77,8 @@ class Conformance:
     plan: NodePlan
     data_directory: Path
     patience: float
-    has_datastore: bool = field(default=True, kw_only=True)
-    make_plain: Callable[[], Engine] | None = field(default=None, kw_only=True)
+    has_datastore: bool = True
+    make_plain: Callable[[], Engine] | None = None
 
     async def run(self) -> None:
         """Run all checks. Raises AssertionError."""

@@ -14,7 +14,7 @@ import json
 import tempfile
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError, ExternalDatastoreError
@@ -185,8 +185,9 @@ class FakeCluster:
     token: str = ""
     nodes: dict[str, Role] = field(default_factory=dict)
     expelled: set[str] = field(default_factory=set)  # removed nodes that still run; they rejoin after a restart
-    uid: str = field(default_factory=lambda: str(uuid.uuid4()), kw_only=True)
-    objects: dict[str, str] = field(default_factory=dict, kw_only=True)  # data for tests to write, back up and restore
+    _: KW_ONLY
+    uid: str = field(default_factory=lambda: str(uuid.uuid4()))
+    objects: dict[str, str] = field(default_factory=dict)  # data for tests to write, back up and restore
 
 
 class FakeService(EngineService):

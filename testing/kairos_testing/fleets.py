@@ -47,7 +47,7 @@ class LabFleet:
     async def wait_until_ready(self, timeout: float = 300) -> list[Status]:
         """Wait until Kubernetes is ready on all nodes, and the laptop has each node's inventory. Raises LabError."""
         seen = await until(self.nodes, lambda seen: all(s["me"]["engine"] == "ready" for s in seen), timeout, "ready")
-        script = "from kairos_core import ApiClient; print(len(ApiClient(None).get('inventory')))"
+        script = "from kairos_app.api.client import ApiClient; print(len(ApiClient(None).get('inventory')))"
         async with asyncio.timeout(timeout):
             while (await self.laptop.machine.run("python", "-c", script, check=False)).stdout != f"{len(seen)}\n":  # noqa: ASYNC110
                 await asyncio.sleep(1)

@@ -32,7 +32,7 @@ class Releases:
     asked: list[tuple[str, Headers]] = field(default_factory=list)
     reached: threading.Event = field(default_factory=threading.Event)  # set by the first request
     url: str = ""
-    content_types: dict[str, str] = field(default_factory=dict, kw_only=True)
+    content_types: dict[str, str] = field(default_factory=dict)
 
     def add(self, version: str, name: str, content: bytes, sums: str = "sha256sum-amd64.txt") -> None:
         """Add a file to a release, and its line to the checksums."""

@@ -23,7 +23,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kairos_core.model import PeerId
@@ -86,7 +86,7 @@ class Decision:
     generation: int = 1
     seen: int = 0  # live nodes when it was first proposed
     round: int = 0  # the round in which it was first proposed
-    continues: Continuation | None = field(default=None, kw_only=True)
+    continues: Continuation | None = None
 
     @property
     def origin(self) -> str:

@@ -82,7 +82,7 @@ class Verdict:
 
     action: Action
     record: Record | None
-    patch: Mapping[str, Any] = field(default_factory=dict, kw_only=True)
+    patch: Mapping[str, Any] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -6,7 +6,7 @@ Sources: certutil(1) of NSS, security(1) of macOS, and certutil of Windows.
 from __future__ import annotations
 
 import subprocess
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_apps.browser_databases import find_browsers
@@ -23,7 +23,7 @@ class TrustStore:
     add_command: tuple[str, ...]
     remove_command: tuple[str, ...]
     directory: Path | None = None
-    verify_command: tuple[str, ...] = field(default=(), kw_only=True)
+    verify_command: tuple[str, ...] = ()
 
     def has_certificate(self) -> bool:
         """Return True if the store has the certificate."""

@@ -52,7 +52,7 @@ class Query:
     transaction: bytes
     method: bytes
     arguments: Mapping[bytes, Value]
-    size: int = field(default=0, kw_only=True, compare=False)
+    size: int = field(default=0, compare=False)
     """Bytes of the datagram."""
 
 
@@ -71,7 +71,7 @@ class Reply:
     """The write token: for some minutes it lets us store items and announcements at this node."""
     item: Mapping[bytes, Value] = field(default_factory=dict)
     """`k`, `seq`, `sig`, `v` of a stored item, unchecked."""
-    is_truncated: bool = field(default=False, kw_only=True)
+    is_truncated: bool = False
     """True if the node has left out an item or announcements, and sends them only for a padded query."""
 
 

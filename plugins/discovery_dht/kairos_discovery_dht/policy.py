@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 VARIABLE = "KAIROS_PUBLIC_DHT"
 """An environment variable of the agent. Any value except `on`, even a misspelt `off`, disables all queries to the
@@ -43,10 +43,10 @@ class Policy:
     cover clock skew. A higher value saves most queries when startup goes well."""
     apart: float
     """While this node searches for peers, other epochs' empty lists are read this many times less often."""
-    backoff: float = field(default=1 / 15, kw_only=True)
+    backoff: float = 1 / 15
     """The pause between lookups for a lost peer, as a fraction of the time since the loss. A lower value reconnects
     sooner after a long outage, and costs more queries for a machine that stays off."""
-    may_probe: bool = field(default=True, kw_only=True)
+    may_probe: bool = True
     """The setting `p2p.nat_probing`."""
 
 

@@ -37,7 +37,7 @@ class Lan:
 
     names: tuple[str, ...] = ()
 
-    links: tuple[Link, ...] = field(default=(), kw_only=True, compare=False)
+    links: tuple[Link, ...] = field(default=(), compare=False)
     """The links that define the neighbors. A change of only these needs no new sockets and no announcement."""
 
     def addresses_for(self, host: str, scope: int = 0) -> frozenset[bytes]:

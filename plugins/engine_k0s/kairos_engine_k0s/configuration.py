@@ -96,7 +96,7 @@ class Spec:
     routed_ranges: tuple[str, ...] = ()
     has_balancer: bool = False
     needs_both_families: bool = False
-    data_source: str = field(default="", kw_only=True, repr=False, compare=False)
+    data_source: str = field(default="", repr=False, compare=False)
 
 
 def spec_of(config: Any, arguments: Sequence[str]) -> Spec:

@@ -68,11 +68,11 @@ class Launch:
     configuration: File | None = None
     token: File | None = None
     manifests: tuple[File, ...] = ()
-    spec: Spec = field(default=Spec(), kw_only=True)
-    is_first: bool = field(default=False, kw_only=True)
-    no_proxy: tuple[str, ...] | None = field(default=(), kw_only=True)
-    replaces_args: bool = field(default=False, kw_only=True)
-    mounts: str = field(default="", kw_only=True)
+    spec: Spec = field(default=Spec())
+    is_first: bool = False
+    no_proxy: tuple[str, ...] | None = ()
+    replaces_args: bool = False
+    mounts: str = ""
 
     @property
     def role(self) -> str:

@@ -107,12 +107,12 @@ class Launch:
     configured: tuple[str, ...] = field(default=(), repr=False)
     endpoint: str = ""
     of_masters: tuple[str, ...] = field(default=(), repr=False)
-    node_networks: tuple[str, ...] = field(default=(), kw_only=True)
-    replaces_env: bool = field(default=False, kw_only=True)
-    inherited: tuple[str, ...] = field(default=(), kw_only=True, repr=False)
-    registry_files: tuple[File, ...] = field(default=(), kw_only=True)
-    mounts: str = field(default="", kw_only=True)
-    users_flags: tuple[str, ...] = field(default=(), kw_only=True, repr=False, compare=False)
+    node_networks: tuple[str, ...] = ()
+    replaces_env: bool = False
+    inherited: tuple[str, ...] = field(default=(), repr=False)
+    registry_files: tuple[File, ...] = ()
+    mounts: str = ""
+    users_flags: tuple[str, ...] = field(default=(), repr=False, compare=False)
 
     @property
     def effective(self) -> tuple[str, ...]:

@@ -11,9 +11,11 @@ from pathlib import Path
 from secrets import token_hex
 from typing import Any
 
-from kairos_core import EngineError, NodePlan, load_yaml, sync_to_disk
+from kairos_core import EngineError, NodePlan
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.system.files import sync_to_disk
 from kairos_core.version import version_numbers
+from kairos_core.yaml.parsers import load_yaml
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.programs import run_kubeadm
 from kairos_engine_kubeadm.settings import KubeadmSettings

@@ -45,7 +45,7 @@ class Zone:
 
     names: dict[str, tuple[str, ...]] = field(default_factory=dict)
     faults: list[str] = field(default_factory=list)
-    applications: frozenset[str] = field(default=frozenset(), kw_only=True)
+    applications: frozenset[str] = frozenset()
 
     def find(self, name: str) -> tuple[str, ...]:
         """Return the addresses of a DNS name. If it has none, return those of the closest matching wildcard."""

@@ -43,13 +43,13 @@ class Condition:
     """The problem with pod routing, or why the kernel rejected a change; empty if there is none."""
     has_fallback: bool = True
     """Whether flannel carries the pod traffic that the VPN does not."""
-    access: Mapping[bytes, Mapping[str, Any]] = field(default_factory=dict, kw_only=True)
+    access: Mapping[bytes, Mapping[str, Any]] = field(default_factory=dict)
     """Each guest's access rules, as fields of the report."""
-    is_up: bool = field(default=True, kw_only=True)
+    is_up: bool = True
     """Whether the kernel reports the interface as up, with its address."""
-    ip_versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    ip_versions: frozenset[int] = frozenset()
     """The IP versions in which this machine reaches other sites."""
-    without_common_version: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    without_common_version: frozenset[bytes] = frozenset()
     """The public keys of the nodes that have only the other IP version."""
 
 

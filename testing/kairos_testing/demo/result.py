@@ -36,7 +36,7 @@ class DemoResult:
     kubeconfig: str
     engine: str
     ways: Mapping[tuple[str, str], str] = field(default_factory=dict)
-    workload: Answers | None = field(default=None, kw_only=True)
+    workload: Answers | None = None
 
     def document(self) -> dict[str, Any]:
         """Return the JSON of `kairos demo --json`."""

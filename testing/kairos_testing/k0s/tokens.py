@@ -9,7 +9,7 @@ import secrets
 import sys
 import zlib
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from kairos_testing.k0s.bootstrap_secrets import create_secret, delete_secret, has_secret
@@ -46,7 +46,7 @@ class K0sToken:
     server: str
     authority: str
     secret: str
-    id: str = field(default="", kw_only=True)
+    id: str = ""
 
     def is_valid(self, state: Mapping[str, Any]) -> bool:
         """Return True if the cluster state contains this token's Secret."""

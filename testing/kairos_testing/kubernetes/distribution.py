@@ -62,8 +62,8 @@ class Distribution:
     containerd: Path
     images: bytes = field(repr=False)
     version: str = f"v{VERSION}"
-    older: Path | None = field(default=None, kw_only=True)  # the programs of OLDER, if machines start with those
-    mounts: Mapping[str, Path] = field(default_factory=dict, kw_only=True)  # more files for every container
+    older: Path | None = None  # the programs of OLDER, if machines start with those
+    mounts: Mapping[str, Path] = field(default_factory=dict)  # more files for every container
 
     async def install(self, machine: Machine) -> None:
         """Install kubeadm, the kubelet, kubectl, the CNI plugins and the images, and start containerd.

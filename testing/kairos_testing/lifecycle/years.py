@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
 HOUR = 3600
 DAY = 24 * HOUR
@@ -23,7 +23,7 @@ class Period:
     seconds: float
     moves: Sequence[str] = ()
     jump: float = LONG_JUMP
-    has_power: bool = field(default=True, kw_only=True)  # without it, all machines are off too
+    has_power: bool = True  # without it, all machines are off too
 
 
 FIRST_YEAR = (

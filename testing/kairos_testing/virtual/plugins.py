@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib.metadata
 import pkgutil
 import sys
-import warnings
 from contextlib import suppress
 from importlib import import_module
 from importlib.metadata import EntryPoint, EntryPoints
@@ -28,7 +27,6 @@ LEFT_OUT = (
 
 _OWN = ("discovery", "transport")
 _ALWAYS = ("kairos_core", "kairos_sdk", "kairos_app", "kairos_testing.k3s", "kairos_testing.lifecycle")
-_NOT_IMPORTED = (".__main__", "kairos_core.testing")  # programs, and an alias of the whole test kit
 
 
 def install() -> list[str]:
@@ -53,10 +51,9 @@ def import_all(packages: list[str]) -> None:
 
 
 def _import_tree(name: str) -> None:
-    # Some modules are for other systems, and some are old names that warn.
-    with warnings.catch_warnings(action="ignore"), suppress(ImportError):
+    with suppress(ImportError):  # some modules are for other systems
         for module in pkgutil.iter_modules(getattr(import_module(name), "__path__", ()), f"{name}."):
-            if not module.name.endswith(_NOT_IMPORTED):
+            if not module.name.endswith(".__main__"):
                 _import_tree(module.name)
 
 

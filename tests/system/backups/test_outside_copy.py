@@ -74,7 +74,9 @@ async def test_the_outside_copy_brings_back_the_file_the_objects_the_names_and_t
 async def until_next_backup_is_copied(fleet: LabFleet, writer: Agent) -> None:
     created = await eventually(lambda: fleet.kairos("backup", "create", "--json"), TIMEOUT)
     backup = json.JSONDecoder().raw_decode(created)[0]["id"]
-    script = "from kairos_core import ApiClient; import json; print(json.dumps(ApiClient(None).get('backups')))"
+    script = (
+        "from kairos_app.api.client import ApiClient; import json; print(json.dumps(ApiClient(None).get('backups')))"
+    )
 
     async def is_copied() -> None:
         machines = json.loads((await writer.machine.run("python", "-c", script)).stdout)["offsite"]["machines"]

@@ -84,7 +84,7 @@ def test_the_test_kit_is_an_optional_extra_outside_the_core_wheel(wheels: Path) 
     (need,) = (need for need in metadata(core).get_all("Requires-Dist", []) if need.startswith("kairos-testing"))
     assert need.endswith("extra == 'testing'")
     with ZipFile(core) as file:
-        assert [name for name in file.namelist() if "testing" in name] == ["kairos_core/testing/__init__.py"]
+        assert [name for name in file.namelist() if "testing" in name] == []
 
 
 def test_the_test_kit_wheel_has_every_file_and_its_scripts_are_executable(wheels: Path) -> None:

@@ -48,12 +48,12 @@ class Package:
     version: str
     requires: Sequence[str]
     files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
-    python: str = field(default="", kw_only=True)  # the versions that it supports
-    tags: frozenset[Tag] = field(default=frozenset(), kw_only=True)
-    url: str = field(default="", kw_only=True, repr=False)  # empty if it is from an index
-    description: str = field(default="", kw_only=True, repr=False)  # usually its README
-    is_from_conda: bool = field(default=False, kw_only=True)
-    notes: Sequence[str] = field(default=(), kw_only=True)  # what Kairos could not make sure of
+    python: str = ""  # the versions that it supports
+    tags: frozenset[Tag] = frozenset()
+    url: str = field(default="", repr=False)  # empty if it is from an index
+    description: str = field(default="", repr=False)  # usually its README
+    is_from_conda: bool = False
+    notes: Sequence[str] = ()  # what Kairos could not make sure of
 
     def fits(self, arch: str) -> bool:
         """Return False if it is compiled for another system than the nodes'."""

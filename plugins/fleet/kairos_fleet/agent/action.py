@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_app.install.upgrades import AgentVersions, describe_installation
-from kairos_core import APPLIED_SETTINGS
+from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_core.version import version_numbers
 from kairos_fleet.agent.archive import Archive, archive_for
 from kairos_fleet.agent.unpacking import new_work, unpack

@@ -12,7 +12,7 @@ from typing import Any
 
 from kairos_app.install.bundled_plugins import distribution_name, third_party_versions
 from kairos_app.install.tarball import entries
-from kairos_core.registry.registry import GROUP
+from kairos_core.registry.loader import GROUP
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob

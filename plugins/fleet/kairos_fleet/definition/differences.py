@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import zlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass
 from itertools import groupby
 from typing import Any
 
@@ -59,7 +59,7 @@ class Difference:
     problem: str
     remedy: str = REPAIR
     severity: Severity = Severity.WRONG
-    setting: str = field(default="", kw_only=True)  # the name of one of the masters' shared settings
+    setting: str = ""  # the name of one of the masters' shared settings
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields, and the `commands` of the remedy."""

@@ -25,10 +25,10 @@ class Staged:
 
     master_settings: Table | None = None
     version: str = ""
-    kubernetes: str = field(default="", kw_only=True)
-    directory: Path = field(default=Path(), kw_only=True)
-    files: Sequence[NamedFile] = field(default=(), kw_only=True)
-    omitted: Mapping[str, str] = field(default_factory=dict, kw_only=True)
+    kubernetes: str = ""
+    directory: Path = field(default=Path())
+    files: Sequence[NamedFile] = ()
+    omitted: Mapping[str, str] = field(default_factory=dict)
 
 
 def read_backup(directory: Path) -> Staged:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 LATE = 3 / 8
@@ -27,7 +27,7 @@ class Expiry:
     due: int = 0
     authority: int = 0
     is_automatic: bool = True
-    planned: int = field(default=0, kw_only=True)
+    planned: int = 0
 
     def renews_at(self, share: float) -> float:
         """Return the time at which to renew the certificates, in the first half of the renewal period.

@@ -18,7 +18,8 @@ from typing import Any
 
 from kairos_app.install.bundled_plugins import describe_plugins
 from kairos_app.install.upgrades import describe_installation
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__, safe_name
+from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, __version__
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.version import version_numbers
 from kairos_fleet.inventory.certificate_expiry import read_expiry
 from kairos_fleet.inventory.reboot_required import watch_reboot_required

@@ -39,23 +39,23 @@ class Machine:
     kubernetes: str
     holds_backups: bool = True
     accepts: tuple[str, ...] = ()
-    certificates: Expiry | None = field(default=None, kw_only=True)
-    arch: str = field(default="", kw_only=True)
-    install: str = field(default="", kw_only=True)
-    build: str = field(default="", kw_only=True)
-    engine: str = field(default="", kw_only=True)
-    minor_upgrade_problem: str = field(default="", kw_only=True)
-    expected_kubernetes: str = field(default="", kw_only=True)
-    is_from_os_image: bool = field(default=False, kw_only=True)
-    has_copied_images: bool | None = field(default=None, kw_only=True)  # older agents do not report it
-    has_etcd: bool | None = field(default=None, kw_only=True)  # nor this
-    mirror: str = field(default="", kw_only=True)  # a `MirrorScope`
-    needs_reboot: bool = field(default=False, kw_only=True)
-    plugins: tuple[str, ...] = field(default=(), kw_only=True)
-    omitted_plugins: tuple[str, ...] = field(default=(), kw_only=True)
-    seeds: tuple[str, ...] = field(default=(), kw_only=True)  # its p2p.peers
-    plugin_versions: Mapping[str, str] = field(default_factory=dict, kw_only=True, hash=False)
-    details: Mapping[str, str | int] = field(default_factory=dict, kw_only=True, hash=False)
+    certificates: Expiry | None = None
+    arch: str = ""
+    install: str = ""
+    build: str = ""
+    engine: str = ""
+    minor_upgrade_problem: str = ""
+    expected_kubernetes: str = ""
+    is_from_os_image: bool = False
+    has_copied_images: bool | None = None  # older agents do not report it
+    has_etcd: bool | None = None  # nor this
+    mirror: str = ""  # a `MirrorScope`
+    needs_reboot: bool = False
+    plugins: tuple[str, ...] = ()
+    omitted_plugins: tuple[str, ...] = ()
+    seeds: tuple[str, ...] = ()  # its p2p.peers
+    plugin_versions: Mapping[str, str] = field(default_factory=dict, hash=False)
+    details: Mapping[str, str | int] = field(default_factory=dict, hash=False)
 
 
 def summarize(machines: Collection[Machine]) -> str:

@@ -46,7 +46,7 @@ class Cluster:
     master_peers: Collection[str]
     machines: Sequence[Machine]
     is_paused: bool = False
-    has_external_datastore: bool = field(default=False, kw_only=True)
+    has_external_datastore: bool = False
 
     @property
     def masters(self) -> list[Machine]:

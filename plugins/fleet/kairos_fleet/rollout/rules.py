@@ -7,7 +7,7 @@ The driver saves each state before it publishes it or starts a task, so a crash 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from kairos_core import PeerId
@@ -58,7 +58,7 @@ class Task:
     id: str = ""
     attempt: int = 0
     machines: tuple[PeerId, ...] = ()
-    ignore_budgets: bool = field(default=False, kw_only=True)  # a change makes a drain in progress start again
+    ignore_budgets: bool = False  # a change makes a drain in progress start again
 
 
 def decide(view: View, state: State) -> State:

@@ -147,7 +147,7 @@ class PeerStats:
     refused: int = 0
     path: str | None = None
     mtu: int | None = None
-    awaits_answer: bool = field(default=False, kw_only=True, metadata=_OPTIONAL)
+    awaits_answer: bool = field(default=False, metadata=_OPTIONAL)
 
 
 @dataclass(frozen=True, slots=True)

@@ -78,9 +78,9 @@ class Condition:
     """The problem with routing pod traffic through the VPN; empty if there is none."""
     has_fallback: bool = True
     """Whether flannel carries the pod traffic that the VPN does not."""
-    ip_versions: frozenset[int] = field(default=frozenset(), kw_only=True)
+    ip_versions: frozenset[int] = frozenset()
     """The IP versions in which this machine reaches other sites."""
-    without_common_version: frozenset[bytes] = field(default=frozenset(), kw_only=True)
+    without_common_version: frozenset[bytes] = frozenset()
     """The public keys of the nodes that have only the other IP version."""
 
 
