@@ -23,7 +23,6 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core.host.files import ends_in_nul_bytes, write_whole
-from kairos_core.system.files import open_private, replace
 
 logger = logging.getLogger(__name__)
 
@@ -124,7 +123,7 @@ def replace_damaged(file: Path, content: bytes | None, state: Path | None = None
             if content is None:
                 file.unlink()
             else:
-                _write_without_flush(file, content)
+                write_whole(file, content, is_durable=False)  # after a power cut, it still has its copy
 
 
 def set_aside(file: Path, outcome: str, state: Path | None = None) -> bool:
@@ -142,7 +141,7 @@ def set_aside(file: Path, outcome: str, state: Path | None = None) -> bool:
         try:
             os.link(file, aside)  # this needs no free space
         except OSError:
-            _write_without_flush(aside, file.read_bytes())
+            write_whole(aside, file.read_bytes(), is_durable=False)
         aside.chmod(0o600)
         os.utime(aside)
         earlier = [each for each in damaged_files(state) if each != aside]
@@ -180,14 +179,3 @@ def _copy_of(file: Path) -> Path:
 
 def _is_state_directory(path: Path) -> bool:
     return os.path.isfile(path / "lock") and os.path.isfile(path / "identity")
-
-
-def _write_without_flush(file: Path, content: bytes) -> None:
-    """Replace a file. After a power cut it may be damaged again, but it still has its copy."""
-    draft = file.with_name(f".{file.name}.{os.urandom(6).hex()}")
-    try:
-        with open(draft, "xb", opener=open_private) as stream:
-            stream.write(content)
-        replace(draft, file)
-    finally:
-        draft.unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""Makes files private, locks them, and syncs them to disk. These functions block, and raise OSError."""
+"""Makes files private, locks them, and replaces them atomically. These functions block, and raise OSError."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import errno
 import os
 import sys
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core.system import IS_WINDOWS, user_id
@@ -18,6 +20,9 @@ else:
 
 READER_TIMEOUT = 2.0
 """Seconds that `replace` waits on Windows, where a file cannot be replaced while a program has it open."""
+
+_CANNOT_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOENT)
+"""The errors with which SMB shares refuse to sync a directory."""
 
 
 def make_private(path: str | Path) -> None:
@@ -77,6 +82,29 @@ def replace(source: str | Path, target: str | Path) -> None:
             time.sleep(0.02)
 
 
+def commit(draft: Path, path: Path, *, is_durable: bool = True) -> None:
+    """Rename a completely written file, directory or symbolic link to its final name.
+
+    A link at `path` is replaced, not followed. Unless `is_durable`, a power cut may undo the change or damage the file.
+    """
+    if is_durable and not draft.is_symlink():
+        sync_to_disk(draft)
+    replace(draft, path)
+    if is_durable:
+        sync_to_disk(path.parent)
+
+
+@contextmanager
+def committing(draft: Path, path: Path, *, is_durable: bool = True) -> Iterator[None]:
+    """`commit` the file that the block writes at `draft`. If anything fails, the draft is deleted."""
+    try:
+        yield
+        commit(draft, path, is_durable=is_durable)
+    finally:
+        with suppress(OSError):  # it also stays after a rename if both names are links to one file
+            draft.unlink()
+
+
 def sync_to_disk(*paths: Path) -> None:
     """Make the content of these files, or the entries of these directories, survive a power cut. Raises OSError."""
     for path in paths:
@@ -85,5 +113,8 @@ def sync_to_disk(*paths: Path) -> None:
         descriptor = os.open(path, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)
         try:
             os.fsync(descriptor)
+        except OSError as error:
+            if error.errno not in _CANNOT_SYNC or not path.is_dir():
+                raise
         finally:
             os.close(descriptor)

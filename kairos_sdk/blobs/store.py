@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kairos_core import Drop, Engine, ProtocolError
+from kairos_core.system.files import commit
 from kairos_sdk.blobs.eviction import kubelet_reserve
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
-from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory, private
+from kairos_sdk.host.files import file_digest, list_directory, make_directory, private
 from kairos_sdk.text import format_size
 
 __all__ = ["Blob", "BlobStore"]

@@ -349,7 +349,7 @@ def _copy_whole(source: Path, path: Path, mode: int) -> None:
     with replacing(path) as draft:
         shutil.copyfile(source, draft)
         draft.chmod(mode)
-    sync_to_disk(path.parent, path.parent.parent)
+    sync_to_disk(path.parent.parent)
 
 
 def _link_or_copy(archive: Path, draft: Path) -> None:
@@ -366,4 +366,3 @@ def _link_over(source: Path, target: Path) -> None:
         os.setxattr(source, "security.selinux", os.getxattr(target, "security.selinux"))
     with replacing(target) as draft:
         os.link(source, draft)
-    sync_to_disk(target.parent)

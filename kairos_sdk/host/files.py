@@ -7,10 +7,11 @@ import os
 import sys
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
-from kairos_core.system.files import open_private, replace, sync_to_disk
+from kairos_core.host.files import write_whole
+from kairos_core.system.files import committing, open_private, sync_to_disk
 
 
 def make_directory(path: Path) -> None:
@@ -26,20 +27,10 @@ def private(path: str, flags: int) -> int:
     return open_private(path, flags)
 
 
-def commit(draft: Path, path: Path) -> None:
-    """Rename a completely written file or directory to its final name."""
-    sync_to_disk(draft)
-    replace(draft, path)
-    sync_to_disk(path.parent)
-
-
 def write_file(path: Path, data: bytes) -> None:
-    """Replace a file atomically."""
+    """Like `write_whole`, but create missing directories."""
     make_directory(path.parent)
-    draft = path.with_name(f".{path.name}.draft")
-    with open(draft, "wb", opener=private) as file:
-        file.write(data)
-    commit(draft, path)
+    write_whole(path, data)
 
 
 def create_file(path: Path, data: bytes) -> None:
@@ -53,26 +44,20 @@ def create_file(path: Path, data: bytes) -> None:
             os.link(draft, path)
         finally:
             draft.unlink()
+    sync_to_disk(path.parent)
 
 
 @contextmanager
-def replacing(path: Path) -> Iterator[Path]:
+def replacing(path: Path, *, is_durable: bool = True) -> Iterator[Path]:
     """Yield an unused path for a file or symbolic link, which replaces `path` atomically when the block ends.
 
-    Missing directories are created. After an error, `path` is unchanged and the draft is deleted.
+    Missing directories are created. The draft always has the same name, so a crash leaves only one. See `committing`.
     """
     draft = path.with_name(f".{path.name}.new")
-    try:
-        path.parent.mkdir(parents=True, exist_ok=True)
-        draft.unlink(missing_ok=True)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    draft.unlink(missing_ok=True)
+    with committing(draft, path, is_durable=is_durable):
         yield draft
-        if not draft.is_symlink():
-            sync_to_disk(draft)
-        replace(draft, path)
-    except OSError:
-        with suppress(OSError):
-            draft.unlink()
-        raise
 
 
 def damaged_path(path: Path) -> Path:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
 
-from kairos_core.system.files import replace, sync_to_disk
+from kairos_core.system.files import committing, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.fstab import entries_above, is_mounted
@@ -17,9 +16,6 @@ from kairos_sdk.offsite.backend import CHUNK, Source
 from kairos_sdk.offsite.pacing import Pacer
 
 _DRAFT = ".draft-"
-
-_CANNOT_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOENT)
-"""The errors with which SMB shares refuse to sync a directory."""
 
 
 class Directory:
@@ -42,22 +38,17 @@ class Directory:
             if not source.size:  # several writers may create the same mark at once, and would delete each other's draft
                 with suppress(FileExistsError):
                     file.touch(exist_ok=False)
-                    _sync_directory(file.parent)
+                    sync_to_disk(file.parent)
                     return
             # Two machines may write to one NAS, so each draft has its own name.
             draft = file.with_name(_DRAFT + os.urandom(8).hex())
-            try:
+            with committing(draft, file):
                 with open(draft, "xb") as copy:
                     while chunk := source.read(CHUNK):
                         copy.write(chunk)
                         self._pacer.sent(len(chunk))
                 if file_digest(draft) != source.digest():
                     raise OperationError(f"the copy in {file.parent} does not match its hash. Check that disk")
-                sync_to_disk(draft)
-                replace(draft, file)
-                _sync_directory(file.parent)
-            finally:
-                draft.unlink(missing_ok=True)
 
     def get(self, name: str, offset: int = 0) -> Iterator[bytes]:
         with self._reading(f"{name} in {self._root}"):
@@ -146,15 +137,7 @@ def _make_directory(path: Path) -> None:
     if not path.is_dir():
         _make_directory(path.parent)
         path.mkdir(exist_ok=True)
-        _sync_directory(path.parent)
-
-
-def _sync_directory(path: Path) -> None:
-    try:
-        sync_to_disk(path)
-    except OSError as error:
-        if error.errno not in _CANNOT_SYNC:
-            raise
+        sync_to_disk(path.parent)
 
 
 def _entries(directory: Path) -> list[os.DirEntry[str]]:

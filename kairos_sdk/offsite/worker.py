@@ -16,8 +16,9 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, TypeVar
 
+from kairos_core.system.files import commit
 from kairos_sdk.errors import OperationError, OutageError, disk_errors
-from kairos_sdk.host.files import commit, file_digest, make_directory, private
+from kairos_sdk.host.files import file_digest, make_directory, private
 from kairos_sdk.offsite.backend import Backend
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.directory import Directory

@@ -13,6 +13,7 @@ from random import SystemRandom
 from typing import TYPE_CHECKING
 
 from kairos_core import Address, DiscoveryHost, Finding, Reachability, Severity, interface_addresses
+from kairos_core.host.files import write_whole
 from kairos_discovery_dht.contacts import load_contacts
 from kairos_discovery_dht.external_address import query_external_address
 from kairos_discovery_dht.lookup import LOST
@@ -292,10 +293,8 @@ class DhtDriver:
         """Save the known DHT nodes. A failure is only logged: a restarted agent then uses only `p2p.bootstrap`."""
         if self._file is None or not self._contacts:
             return
-        new = self._file.with_name(f"{FILE}.new")
         try:
-            new.write_text(self._contacts.saved(self._bootstrap))
-            new.replace(self._file)
+            write_whole(self._file, self._contacts.saved(self._bootstrap).encode(), is_durable=False)
         except OSError as error:
             log.info("cannot save %s: %s", self._file, error.strerror)
 

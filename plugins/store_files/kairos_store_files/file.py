@@ -41,7 +41,7 @@ class JournalFile:
             found.torn = len(data) - content.end
             if found.torn:
                 os.ftruncate(handle, content.end)
-            sync_directory(path.parent)  # the process that created the file may have been killed before this step
+            sync_to_disk(path.parent)  # the process that created the file may have been killed before this step
         except BaseException:
             os.close(handle)
             raise
@@ -59,7 +59,7 @@ class JournalFile:
             _write(handle, data, 0)
             os.fsync(handle)
             unfinished.replace(path)
-            sync_directory(path.parent)
+            sync_to_disk(path.parent)
         except BaseException:
             os.close(handle)
             with suppress(OSError):
@@ -108,8 +108,3 @@ def _write(handle: int, data: bytes, at: int) -> None:
     os.lseek(handle, at, os.SEEK_SET)
     while left:
         left = left[os.write(handle, left) :]
-
-
-def sync_directory(directory: Path) -> None:
-    """Sync a directory to disk; a rename alone does not survive a power failure. See fsync(2)."""
-    sync_to_disk(directory)

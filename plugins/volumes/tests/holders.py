@@ -227,6 +227,7 @@ async def open_site(directory, monkeypatch):
     monkeypatch.setattr(room, "KEEP_FREE", 0)
     monkeypatch.setattr(store, "_reserve", lambda *_: 0)
     monkeypatch.setattr(files, "sync_to_disk", lambda path: None)
+    monkeypatch.setattr("kairos_core.system.files.sync_to_disk", lambda path: None)
     try:
         yield site
     finally:

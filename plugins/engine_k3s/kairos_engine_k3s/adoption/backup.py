@@ -6,13 +6,13 @@ import shutil
 import time
 
 from kairos_core import EngineError
+from kairos_core.system.files import commit
 from kairos_engine_k3s.adoption.installation import Installation
 from kairos_engine_k3s.launch import ADOPTION_BACKUP
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
 from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, save_etcd
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
-from kairos_sdk.host.files import commit
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.installed_files import Disk
 

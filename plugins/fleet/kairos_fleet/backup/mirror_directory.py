@@ -17,10 +17,11 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import KairosError, ProtocolError
+from kairos_core.system.files import committing
 from kairos_fleet.backup.policy import retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.errors import FleetError, disk_errors
-from kairos_fleet.files import commit, file_digest, make_directory, private, write_file
+from kairos_fleet.files import file_digest, make_directory, private, write_file
 from kairos_sdk.offsite.directory import require_mounted
 
 
@@ -50,14 +51,11 @@ def _has_file(path: Path, record: Record) -> bool:
 
 def _copy(source: Path, file: Path, digest: str) -> None:
     draft = file.with_name(".draft")
-    try:
+    with committing(draft, file):
         with source.open("rb") as original, open(draft, "wb", opener=private) as copy:
             shutil.copyfileobj(original, copy)
         if file_digest(draft) != digest:
             raise FleetError(f"the copy in {file.parent} does not match its hash. Check that disk")
-        commit(draft, file)
-    finally:
-        draft.unlink(missing_ok=True)
 
 
 def _records(directory: Path) -> Iterator[tuple[Path, Record]]:

@@ -12,8 +12,9 @@ import time
 from pathlib import Path
 
 from kairos_core import PeerId, Snapshot
+from kairos_core.system.files import commit
 from kairos_fleet.backup import packing
-from kairos_fleet.files import commit, make_directory
+from kairos_fleet.files import make_directory
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree, delete_trees
 

@@ -216,7 +216,7 @@ class Exits:
         if peer is None:
             self._file.unlink(missing_ok=True)
             return
-        with replacing(self._file) as draft:
+        with replacing(self._file, is_durable=False) as draft:  # the event loop must not wait for the disk
             draft.symlink_to(str(peer))
 
     def _fault(self, peer: PeerId) -> str:

@@ -18,9 +18,10 @@ import click
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_line
 from kairos_core import ControlError, KairosError, ProtocolError
+from kairos_core.system.files import commit
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import disk_errors
-from kairos_sdk.host.files import commit, file_digest, make_directory, private, write_file
+from kairos_sdk.host.files import file_digest, make_directory, private, write_file
 from kairos_volumes.catalog.backups import Backup, Document
 from kairos_volumes.catalog.export_plan import gap_of, reason_for_no_backup, wanted_ids, warnings_of
 from kairos_volumes.catalog.layout import list_of, placed, record_of, repository_of

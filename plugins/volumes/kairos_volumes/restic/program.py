@@ -19,11 +19,12 @@ from functools import partial
 from pathlib import Path
 
 from kairos_core import KairosError, PeerId
+from kairos_core.system.files import commit
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import in_thread
-from kairos_sdk.host.files import commit, file_digest, list_directory, make_directory
+from kairos_sdk.host.files import file_digest, list_directory, make_directory
 from kairos_sdk.peers.messages import Message, number
 from kairos_volumes.restic import release
 from kairos_volumes.settings import NAME
