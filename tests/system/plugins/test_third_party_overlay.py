@@ -11,7 +11,7 @@ from kairos_testing.kubernetes import K3sRelease, Kubectl, Workload, selected_di
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.example_plugins import install_example
+from tests.example_plugins import EXAMPLES, install_example
 from tests.system.real_cluster import TIMEOUT, are_ready, kairos, logs_on_failure
 
 pytestmark = pytest.mark.system
@@ -26,7 +26,7 @@ ROUTED_PODS = "10.244.0.0/16"
 async def add_machines(lab, *names):
     lab.environment |= {"PYTHONPATH": PLUGINS, "XDG_CONFIG_HOME": "/run/config", "XDG_CACHE_HOME": "/run/cache"}
     machines = [await lab.add(name) for name in names]
-    install_example("kairos-net-interface", *(machine.path(PLUGINS) for machine in machines))
+    install_example(EXAMPLES / "kairos-net-interface", *(machine.path(PLUGINS) for machine in machines))
     return machines
 
 
