@@ -1,4 +1,8 @@
-"""The command line. It exits with 1 and a one-line error on failure, and with 2 for an invalid flag or argument."""
+"""The command line. It exits with 1 and a one-line error on failure, and with 2 for an invalid flag or argument.
+
+The subpackages have the commands, by subject, and `command_table` names the module of each. Most modules directly in
+this package are what commands share, also those of plugins.
+"""
 
 from __future__ import annotations
 
