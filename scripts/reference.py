@@ -28,6 +28,9 @@ from kairos_core.registry.registry import load_plugins
 ROOT = Path(__file__).parents[1]
 PUBLIC_NAMES = ROOT / "tests/public_names.txt"
 
+NOT_FOR_PLUGINS = ("kairos_app.builtin.", "kairos_core.cli", "kairos_core.install")
+"""The built-in plugins, and the programs that installed services run."""
+
 
 def inline(text: str) -> str:
     """Return a help text or docstring as one line of Markdown, in which only code spans have a special meaning."""
@@ -191,10 +194,10 @@ def flat_exports() -> Iterator[str]:
 
 
 def public_modules(package: str) -> Iterator[ModuleType]:
-    """Yield the modules below a package that have an `__all__`, except those of built-in plugins."""
+    """Yield the modules below a package that have an `__all__`, except those in `NOT_FOR_PLUGINS`."""
     for path in sorted((ROOT / package).rglob("*.py")):
         name = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
-        if name != package and not name.startswith("kairos_app.builtin.") and "\n__all__" in path.read_text():
+        if name != package and not name.startswith(NOT_FOR_PLUGINS) and "\n__all__" in path.read_text():
             yield import_module(name)
 
 

@@ -22,6 +22,8 @@ from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import Supervisor
 
+__all__ = ["DataMounts", "require_unmoved"]
+
 _NOT_MOUNTED = FindingKind("data-not-mounted", is_per_machine=True)
 
 _log = logging.getLogger(__name__)

@@ -11,6 +11,8 @@ from collections.abc import Mapping
 
 from kairos_core.version import release_order, version_numbers
 
+__all__ = ["etcd_step_problem", "etcd_version", "is_etcd_downgrade"]
+
 _UPGRADES_FROM: Mapping[tuple[int, ...], str] = {(3, 6): "3.5.26", (3, 7): "3.6.11"}
 """By minor version of etcd: the oldest version that it may replace. From an older 3.5, removed members can come back.
 Source: etcd.io, blog/2025/zombie_members_upgrade and upgrades/upgrade_3_7."""

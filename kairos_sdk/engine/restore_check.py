@@ -16,6 +16,8 @@ from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import RESTORED_DATA, Disk
 
+__all__ = ["RestoreCheck"]
+
 MAX_WRITES = 100_000_000
 """The most writes between a restore and its check, which may wait for a stopped agent. A revision beyond that is from
 an earlier restore, at which the clock was ahead."""

@@ -19,6 +19,8 @@ from kairos_core.system.files import sync_to_disk
 from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree, delete_trees
 
+__all__ = ["DataDirectory", "move_content"]
+
 _INSIDE = "kairos"
 """The start of the name of a subdirectory with old data."""
 

@@ -31,7 +31,7 @@ class SupervisedService(EngineService):
     secrets in the engine's other files, and may block.
     """
 
-    def __init__(  # noqa: PLR0913 - released, with keywords added
+    def __init__(  # noqa: PLR0913 - the options are keywords
         self,
         supervisor: Supervisor,
         disk: Disk,

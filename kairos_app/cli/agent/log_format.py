@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     pass
 
 
-def set_up_logging(level: str, stream: object = None) -> None:
+def set_up_logging(level: str) -> None:
     """Log to stderr, one line per message. Under systemd the time is omitted, because the journal adds it."""
     stamp = "" if os.environ.get("JOURNAL_STREAM") else "%(asctime)s "
     handler = logging.StreamHandler(sys.stderr)

@@ -116,7 +116,7 @@ class Facts:
                     yield network
 
 
-def find_problems(  # noqa: PLR0913 - a released signature
+def find_problems(  # noqa: PLR0913 - the options are keywords
     facts: Facts,
     engine: str,
     config: ConfigFile | None,

@@ -45,7 +45,7 @@ TOLERATED = frozenset(("VPN firewall", "MTU", "secrecy", "forwarding"))
 DOCTOR_TIMEOUT = 300.0
 
 
-async def check_machines(  # noqa: PLR0913 - a released signature
+async def check_machines(  # noqa: PLR0913 - the options are keywords
     machines: Sequence[Machine],
     engine: str,
     config: ConfigFile | None,

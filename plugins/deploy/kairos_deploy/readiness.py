@@ -156,7 +156,7 @@ class Follower:
         return f" ({status.problem})" if has_news else ""
 
 
-async def wait_until_ready(  # noqa: PLR0913 - a released signature
+async def wait_until_ready(  # noqa: PLR0913 - the options are keywords
     machines: Sequence[Machine],
     bridge: Bridge,
     timeout: float,

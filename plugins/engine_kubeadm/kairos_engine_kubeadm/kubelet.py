@@ -58,7 +58,7 @@ def data_mounts(disk: Disk, settings: KubeadmSettings) -> DataMounts:
     return DataMounts(disk, paths.HOME, (paths.KUBELET, "/var/lib/containerd", settings.etcd_directory))
 
 
-def wanted_service(  # noqa: PLR0913 - released, with a keyword added
+def wanted_service(  # noqa: PLR0913 - the options are keywords
     plan: NodePlan,
     settings: KubeadmSettings,
     supervisor: Supervisor,

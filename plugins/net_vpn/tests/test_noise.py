@@ -37,7 +37,7 @@ def response(message: bytes, responder: LocalKeys = BOB) -> tuple[bytes, noise.S
     received = noise.read_initiation(responder, message)
     remote = RemoteKeys(responder, received.public)
     noise.authenticate(received, remote)
-    return noise.respond(responder, remote, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
+    return noise.respond(remote, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
 
 
 def test_the_handshake_initiation_is_identical_to_that_of_another_implementation() -> None:
@@ -95,7 +95,7 @@ def test_a_per_peer_psk_replaces_the_network_psk() -> None:
     received = noise.read_initiation(BOB, message)
     peer = RemoteKeys(BOB, ALICE.public, alone)
     noise.authenticate(received, peer)
-    answer, keys = noise.respond(BOB, peer, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
+    answer, keys = noise.respond(peer, received, seed=vectors.EPHEMERAL_RESPONDER, index=9)
     assert noise.read_response(ALICE, handshake, answer).send == keys.receive
 
 

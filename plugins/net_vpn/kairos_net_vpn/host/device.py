@@ -55,7 +55,7 @@ class TunDevice:
     can be made persistent: it then stays, without a carrier, while no process has it open.
     """
 
-    def __init__(  # noqa: PLR0913 - the released signature, and the reconciler
+    def __init__(  # noqa: PLR0913 - the options are keywords
         self,
         name: str,
         address: IPv4Interface,

@@ -222,7 +222,7 @@ class Handshakes:
         _remember(self._accepted, message[: -spec.MAC], peer)
         index = self._table.new_index()
         seed = self._environment.entropy(32)
-        response, keys = noise.respond(self.local, peer.remote, initiation, seed=seed, index=index)
+        response, keys = noise.respond(peer.remote, initiation, seed=seed, index=index)
         self._table.add_next(Session(peer, keys, index=index, is_initiator=False, now=now))
         self._schedule_forgetting(peer, now)
         self.outbox.append((peer.cookie_jar.add_mac2(response, now), source))

@@ -222,9 +222,7 @@ def authenticate(initiation: Initiation, remote: RemoteKeys) -> bytes:
     return initiation.state.decrypt_and_hash(initiation.state.mix_key(remote.shared), initiation.encrypted_timestamp)
 
 
-def respond(
-    local: LocalKeys, remote: RemoteKeys, initiation: Initiation, *, seed: bytes, index: int
-) -> tuple[bytes, SessionKeys]:
+def respond(remote: RemoteKeys, initiation: Initiation, *, seed: bytes, index: int) -> tuple[bytes, SessionKeys]:
     """Return the response to an authenticated initiation, and the session keys. Raises Refused (bad_key)."""
     ephemeral = X25519PrivateKey.from_private_bytes(seed)
     public = ephemeral.public_key().public_bytes_raw()

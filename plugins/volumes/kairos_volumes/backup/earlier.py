@@ -79,7 +79,7 @@ async def find_holders(parts: SharedParts, record: Record) -> list[PeerId]:
     return []
 
 
-async def follow_holders(parts: SharedParts, volume: Volume, history: History) -> bool:
+async def follow_holders(parts: SharedParts, history: History) -> bool:
     """Look for the copies of the last backup if a holder has left the cluster. Return True if it has looked."""
     departed = frozenset(peer for peer in history.holders if peer != parts.me and not parts.host.is_member(peer))
     if history.last is None or departed <= history.departed:

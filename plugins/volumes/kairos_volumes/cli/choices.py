@@ -212,7 +212,7 @@ def _named_node(name: str, nodes: Sequence[Document], machines: Sequence[Documen
     return found[0]
 
 
-def choose_node(  # noqa: PLR0913 - released with five parameters
+def choose_node(  # noqa: PLR0913 - the options are keywords
     volume: Document,
     nodes: Sequence[Document],
     name: str | None,
