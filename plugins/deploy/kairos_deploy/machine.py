@@ -63,7 +63,7 @@ class AgentStatus:
     activities: tuple[str, ...] = field(default=(), kw_only=True, compare=False)  # the titles of the work in progress
     has_problems: bool = field(default=False, kw_only=True)
     restart: str = field(default="", kw_only=True)  # what this master's restart of Kubernetes does, or waits for
-    is_engine_settled: bool | None = field(default=None, kw_only=True)  # None up to 0.7.0
+    is_engine_settled: bool = field(default=False, kw_only=True)  # Kubernetes has tried the agent's configuration
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:
@@ -95,7 +95,7 @@ class AgentStatus:
                 activities=tuple(str(each["title"]) for each in activities),
                 has_problems=verdict.get("verdict") == "wrong",
                 restart=next((str(each["message"]) for each in restarts), ""),
-                is_engine_settled=status.get("is_engine_settled"),
+                is_engine_settled=status.get("is_engine_settled") is True,
                 members=tuple(
                     (str(each.get("peer")), str(each.get("name"))) for each in known if each["kind"] == "node"
                 ),

@@ -36,17 +36,8 @@ class Scripted(Machine):
         self.status = self.left.pop(0) if self.left else self.status
 
 
-@pytest.mark.parametrize(
-    "statuses",
-    [
-        [*[status(is_engine_settled=False)] * 20, status("starting"), status(is_engine_settled=True)],
-        [status(), *[status(restart_on="me")] * 20, status("failed"), status(), status(restart_on="another")],
-        [status(), status(), status("failed"), status("starting"), status()],
-    ],
-    ids=["an agent that tells", "a master of 0.7.0", "a worker of 0.7.0"],
-)
-async def test_an_update_does_not_take_an_early_ready_for_its_result(statuses, capsys):
-    machine = Scripted(*statuses)
+async def test_an_update_does_not_take_an_early_ready_for_its_result(capsys):
+    machine = Scripted(*[status(is_engine_settled=False)] * 20, status("starting"), status(is_engine_settled=True))
     with virtual_clock():
         await updates.wait_for_restart(machine, None, 900)
     assert machine.left == []

@@ -63,7 +63,8 @@ async def download(nas, wanted=None):
 
 
 async def download_from(place, wanted, path):
-    found = await asyncio.to_thread(outside.find_backup, place, wanted, "")
+    copies = await asyncio.to_thread(outside.read_copies, place)
+    found = outside.choose_backup(copies.indexes, wanted, "", superseded=copies.superseded)
     await asyncio.to_thread(outside.download_backup, place, found, path)
     return found.entry.id
 

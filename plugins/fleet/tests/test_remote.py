@@ -165,13 +165,11 @@ def test_the_command_rejects_an_invalid_or_endless_answer(item: object, error: s
     assert len(list(client.log(machine, LOG))) == LOG.lines
 
 
-@pytest.mark.parametrize(
-    ("sent", "code"), [({}, ""), ({"code": "disk-full", "commands": ["kairos doctor", "reboot"]}, "disk-full")]
-)
-def test_the_findings_of_old_and_new_machines_have_the_same_keys(sent: dict[str, object], code: str) -> None:
+def test_a_machines_finding_has_all_keys_and_only_the_commands_that_its_remedy_shows() -> None:
+    sent = {"code": "disk-full", "commands": ["kairos doctor", "reboot"]}
     key = Identity(bytes(32))
     texts = {"check": "disk", "verdict": "wrong", "message": "full", "remedy": "see: kairos doctor"}
     page = {"session": "s", "challenge": "c", "caller": str(key.peer_id), "items": [texts | sent], "done": True}
     client = RemoteClient(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), key)
     findings, _ = client.doctor(Machine(peer=key.peer_id, name="node"), with_bundle=False)
-    assert findings == [texts | {"code": code, "subject": "", "commands": ["kairos doctor"]}]
+    assert findings == [texts | {"code": "disk-full", "subject": "", "commands": ["kairos doctor"]}]

@@ -2,13 +2,12 @@
 
 from types import SimpleNamespace
 
-import click
-from click.testing import CliRunner
 from kairos_images.catalog import REGISTRY
 from kairos_images.cli import after_loss, loss_handler
 from kairos_images.records import read_record
 
 from kairos_core import ControlError
+from kairos_core.interfaces.loss import Recovery
 from plugins.images.tests.test_update import NEW, OLD, TAG, deployment
 
 
@@ -41,13 +40,13 @@ def test_a_hostile_name_cannot_add_to_a_command():
     assert "push a__reboot_:latest " in describe(("Deployment", deployment(f"{REGISTRY}/a;\nreboot\x1b")))[1]
 
 
-def test_an_error_does_not_keep_the_volumes_from_being_restored(monkeypatch):
+def test_an_error_does_not_keep_the_volumes_from_being_restored(monkeypatch, capsys):
     def fail(*_):
         raise ControlError("no master answers")
 
     monkeypatch.setattr(after_loss, "ApiClient", lambda api: SimpleNamespace(get=fail))
-    name_images = loss_handler.name_missing_images
-    restore = click.command("restore")(lambda: name_images.callback(yes=True, api=None, destination="/mnt/nas"))
-    result = CliRunner().invoke(restore)
-    assert (result.exit_code, "no master answers" in result.stderr) == (0, True)
-    assert CliRunner().invoke(name_images).output == ""
+    handler = loss_handler.ImagesLossHandler()
+    handler.recover(Recovery(api=None, yes=True, destination="/mnt/nas"))
+    assert "no master answers" in capsys.readouterr().err
+    handler.recover(Recovery(api=None))
+    assert capsys.readouterr() == ("", "")

@@ -1,16 +1,20 @@
 """The offer to restore volumes while a restored cluster does not know yet where they are, or who is lost."""
 
 import json
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
-from click.testing import CliRunner
 from kairos_volumes.cli import after_loss, loss_handler
 from kairos_volumes.places import Place
 
 from kairos_app.api.client import NotFoundError
 from kairos_core import ControlError
 from kairos_core.interfaces.loss import Recovery
+
+
+def recover():
+    loss_handler.VolumesLossHandler().recover(Recovery(api=None, yes=True))
 
 
 def volume(*, is_ahead, is_stranded=True, is_target_offline=False):
@@ -28,7 +32,9 @@ def volume(*, is_ahead, is_stranded=True, is_target_offline=False):
     ],
     ids=["the target has the data", "the target is offline", "the target is lost"],
 )
-def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated(monkeypatch, later, offers, words):
+def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated(
+    monkeypatch, capsys, later, offers, words
+):
     states = [volume(is_ahead=True), later]
     offered = []
     client = SimpleNamespace(
@@ -37,21 +43,21 @@ def test_a_volume_is_restored_only_if_it_is_stranded_after_its_order_is_repeated
     )
     monkeypatch.setattr(after_loss, "VolumeClient", lambda api, lost: client)
     monkeypatch.setattr(after_loss, "_offer", lambda client, volume, source, **_: offered.append(volume))
-    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
-    assert (result.exit_code, len(offered)) == (0, offers)
-    assert words in result.output
+    recover()
+    assert len(offered) == offers
+    assert words in "".join(capsys.readouterr())
 
 
 @pytest.mark.parametrize("fields", [{"is_stranded": True}, {"machines": "new,lost"}])
-def test_a_shared_volume_is_named_but_not_restored(monkeypatch, fields):
+def test_a_shared_volume_is_named_but_not_restored(monkeypatch, capsys, fields):
     shared = volume(is_ahead=False, is_stranded=False) | {"is_shared": True} | fields
     monkeypatch.setattr(
         after_loss, "VolumeClient", lambda api, lost: SimpleNamespace(listing=lambda: {"volumes": [shared]})
     )
-    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
-    assert result.exit_code == 0
-    assert "which nodes share. Check its files first." in result.output
-    assert "If its data is lost: kairos volume restore shop/db" in result.output
+    recover()
+    output = "".join(capsys.readouterr())
+    assert "which nodes share. Check its files first." in output
+    assert "If its data is lost: kairos volume restore shop/db" in output
 
 
 def offers_after_a_restore(monkeypatch, *states):
@@ -107,6 +113,6 @@ def test_a_command_fails_if_no_master_lists_the_volumes_that_the_ledger_knows_of
     client = SimpleNamespace(listing=listing, backups=list, api=SimpleNamespace(get=get))
     monkeypatch.setattr(after_loss, "VolumeClient", lambda api, lost: client)
     monkeypatch.setattr(after_loss, "JOIN_TIME", 0)
-    result = CliRunner().invoke(loss_handler.restore_stranded, ["--yes"])
-    assert result.exit_code == has_volumes
-    assert ("no volume was restored: no master is online" in str(result.exception)) == has_volumes
+    failure = pytest.raises(ControlError, match="no volume was restored: no master is online")
+    with failure if has_volumes else nullcontext():
+        recover()

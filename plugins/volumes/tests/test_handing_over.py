@@ -3,7 +3,6 @@
 from types import SimpleNamespace
 
 import pytest
-from click.testing import CliRunner
 from kairos_volumes.cli import handing_over, last_backups, loss_handler
 from kairos_volumes.orders import PlannedMove
 
@@ -11,7 +10,9 @@ from kairos_app.api.client import NoAnswerError
 from kairos_app.cli import progress
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
+from kairos_core.interfaces.loss import Loss
 
+HANDLER = loss_handler.VolumesLossHandler()
 WORKING = {"state": "working"}
 DONE = {"state": "done", "claims": []}
 
@@ -19,6 +20,14 @@ DONE = {"state": "done", "claims": []}
 def done(**counts):
     outcome = {"claim": "shop/db", "lost": 0, "short": 0, "copying": 0, "reason": "node-3: it is full"}
     return {"state": "done", "claims": [outcome | counts]}
+
+
+def error_of(step, timeout=100):
+    try:
+        step(Loss(api=None, peer="peer", will_save=True, timeout=timeout))
+    except ControlError as error:
+        return str(error)
+    return ""
 
 
 @pytest.fixture(autouse=True)
@@ -31,18 +40,18 @@ def volumes(monkeypatch):
 
 
 @pytest.fixture
-def run(monkeypatch):
+def run(monkeypatch, capsys):
     monkeypatch.setattr(progress, "POLL_INTERVAL", 0)
 
     monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
 
-    def run(answers, *options, activities=((),)):
+    def run(answers, step=HANDLER.save, *, timeout=100, activities=((),)):
         statuses = ({"network_id": "kairos", "activities": each} for each in activities)
         client = SimpleNamespace(post=lambda *_: answers.pop(0), status=lambda: next(statuses))
         monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
-        result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100", *options])
+        error = error_of(step, timeout)
         assert not answers
-        return result.output, str(result.exception or "")
+        return "".join(capsys.readouterr()), error
 
     return run
 
@@ -60,21 +69,21 @@ def run(monkeypatch):
     ],
 )
 def test_the_plan_says_what_happens_to_the_backups(run, answer, words):
-    assert words in run([WORKING, answer], "--dry-run")[0]
+    assert words in run([WORKING, answer], HANDLER.plan)[0]
 
 
 def test_the_plan_of_a_machine_without_backups_says_nothing(run):
-    assert run([DONE], "--dry-run") == ("", "")
+    assert run([DONE], HANDLER.plan) == ("", "")
 
 
-def test_a_machine_that_is_given_up_is_not_asked(monkeypatch):
+def test_a_machine_that_is_given_up_is_not_asked(monkeypatch, capsys):
     def post(request, route):
         assert request["is_given_up"]
         return {"state": "unreachable", "reason": "", "only": ["shop/db"]}
 
     monkeypatch.setattr(handing_over, "ApiClient", lambda api: SimpleNamespace(post=post))
-    result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=0", "--dry-run"])
-    assert "LOST, because only it holds them: shop/db" in result.output
+    HANDLER.plan(Loss(api=None, peer="peer"))
+    assert "LOST, because only it holds them: shop/db" in capsys.readouterr().out
 
 
 def test_a_last_backup_that_fails_does_not_stop_the_removal(run, volumes, monkeypatch):
@@ -101,7 +110,7 @@ def test_a_loss_stops_the_removal_only_if_the_plan_has_not_named_it(run):
 
 
 def test_nothing_is_removed_while_copies_are_on_their_way_or_the_only_holder_does_not_answer(run):
-    assert "still copying" in run([done(copying=2), done(copying=1)], "--wait=0")[1]
+    assert "still copying" in run([done(copying=2), done(copying=1)], timeout=0)[1]
     assert "cannot be copied: no answer" in run([{"state": "unreachable", "reason": "no answer", "only": ["a/b"]}])[1]
 
 
@@ -131,16 +140,16 @@ def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, m
     assert run([DONE], activities=[[]]) == ("", "")  # its command was killed
 
 
-@pytest.mark.parametrize(("error", "code"), [(NoAnswerError("it is busy."), 1), (ControlError("no such job"), 0)])
-def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeypatch, error, code):
+@pytest.mark.parametrize(
+    ("error", "stops"), [(NoAnswerError("it is busy."), True), (ControlError("no such job"), False)]
+)
+def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeypatch, error, stops):
     def post(*_):
         raise error
 
     client = SimpleNamespace(post=post, status=lambda: {"network_id": "kairos"})
     monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
     monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
-    result = CliRunner().invoke(loss_handler.hand_over, ["peer", "--wait=100"])
-    assert result.exit_code == code
-    assert (
-        "could not be checked: it is busy. Run this again. To remove it anyway, and lose" in str(result.exception)
-    ) == bool(code)
+    message = error_of(HANDLER.save)
+    assert bool(message) == stops
+    assert ("could not be checked: it is busy. Run this again. To remove it anyway, and lose" in message) == stops

@@ -6,7 +6,6 @@ import pytest
 from kairos_volumes.cli.missing_data import lost_backup, name_missing_data
 from kairos_volumes.places import Arrival, Place
 
-from kairos_app.api.client import NotFoundError
 from kairos_core import ControlError
 from plugins.volumes.tests.test_choices import backup, volume
 
@@ -30,17 +29,9 @@ def test_the_data_is_gone_if_the_directory_is_empty_or_another_one(described, di
     assert lost_backup(described, directory, [backup(1, 5), newest]) == (newest if is_lost else None)
 
 
-@pytest.mark.parametrize(
-    ("error", "advice"),
-    [
-        pytest.param(NotFoundError("no such route"), "needs a newer Kairos", id="an older bridge"),
-        pytest.param(ControlError("node-1 does not know the request"), "needs a newer Kairos", id="an older node"),
-        pytest.param(ControlError("node-1 does not answer"), "kairos volume list", id="a silent node"),
-    ],
-)
-def test_a_volume_that_cannot_be_checked_is_named(capsys, error, advice):
+def test_a_volume_that_cannot_be_checked_is_named(capsys):
     def refuse(*_, **__):
-        raise error
+        raise ControlError("node-1 does not answer")
 
     state = {"is_online": True, "is_stranded": False, "is_switching": False, "unsupported": "", "progress": ""}
     listed = {**volume(1), **state}
@@ -48,4 +39,4 @@ def test_a_volume_that_cannot_be_checked_is_named(capsys, error, advice):
     name_missing_data(client, [listed], None)
     said = capsys.readouterr().err
     assert f"Could not check whether these volumes have their data: {listed['claim']}" in said
-    assert advice in said
+    assert "kairos volume list" in said

@@ -91,8 +91,16 @@ def test_a_move_whose_command_has_died_is_listed_only_during_its_own_backup(host
     assert states(host) == []
 
 
-OPEN = {"uid": "uid", "restore": "", "is_switching": False, "is_stranded": False, "is_online": True, "node": "node-1"}
-CURRENT = OPEN | {"is_swapping": False, "progress": "copying"}
+CURRENT = {
+    "uid": "uid",
+    "restore": "",
+    "is_switching": False,
+    "is_stranded": False,
+    "is_online": True,
+    "node": "node-1",
+    "is_swapping": False,
+    "progress": "copying",
+}
 
 
 class Client(VolumeClient):
@@ -137,7 +145,6 @@ def cancel(host, monkeypatch):
         ([CURRENT, CURRENT | {"restore": "move done"}], 1, "too late", True),
         ([CURRENT | {"is_swapping": True}], 1, "too late", False),
         ([CURRENT | {"restore": "move failed why"}], 0, "has already ended without a change", False),
-        ([OPEN], 1, "0.3.0, which ignores a cancellation", False),
         ([CURRENT, CURRENT | {"order": {"time": 9}}], 1, "a later command", True),
     ],
 )

@@ -52,7 +52,7 @@ def test_a_late_backup_keeps_its_code_and_subject_while_its_reason_changes(monke
     assert [each.commands for each in found] == [("kairos volume restore shop/db",), ("kairos upgrade agent ARCHIVE",)]
 
 
-def test_the_rows_of_the_entry_keep_their_length_and_count_without_details(monkeypatch):
+def test_the_rows_of_the_entry_keep_their_length_and_have_their_commands_beside_them(monkeypatch):
     volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", is_stranded=True)
     entry = summarize(
         [facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=0, unix_now=0)]
@@ -60,7 +60,7 @@ def test_the_rows_of_the_entry_keep_their_length_and_count_without_details(monke
     [(_, _, _, remedy)] = entry["problems"]
     assert "`kubectl annotate pv pv-1 kairos.io/machines-`." in remedy, "the reader sees where the command ends"
     job = VolumesJob()
-    monkeypatch.setattr(job, "_health", lambda: {"problems": entry["problems"]})
+    monkeypatch.setattr(job, "_health", lambda: entry)
     [finding] = job.examine()
-    assert (finding.code, finding.subject) == ("volume-problem", "shop/db")
-    assert finding.commands == ("kairos volume restore shop/db",)
+    assert (finding.code, finding.subject) == ("volume-stranded", "shop/db")
+    assert "kairos volume restore shop/db" in finding.commands
