@@ -10,7 +10,15 @@ import pytest
 
 IDLE_AGENT = Path(__file__).with_name("idle_agent.py")
 
-NOT_IMPORTED = ("pydantic", "pydantic_core", "cryptography.x509", "prometheus_client", "urllib.request", "dns")
+NOT_IMPORTED = (
+    "pydantic",
+    "pydantic_core",
+    "cryptography.x509",
+    "prometheus_client",
+    "urllib.request",
+    "urllib3",
+    "dns",
+)
 
 GOSSIP = "import kairos_testing.gossiper, kairos_transport_tls"
 

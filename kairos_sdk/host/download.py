@@ -12,27 +12,31 @@ import os
 import ssl
 import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from dataclasses import KW_ONLY, dataclass, field
-from http.client import HTTPException, HTTPResponse, HTTPSConnection, InvalidURL
+from http.client import HTTPException, InvalidURL
 from itertools import chain
 from pathlib import Path
-from typing import Any, Protocol, TypeVar
-from urllib.error import HTTPError, URLError
-from urllib.parse import urlsplit
-from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
+from string import punctuation
+from typing import Protocol, TypeVar
+from urllib.parse import quote, urljoin, urlsplit
+from urllib.request import url2pathname
+
+from urllib3 import BaseHTTPResponse, HTTPResponse
+from urllib3.exceptions import HTTPError
+from urllib3.util import Url, parse_url
 
 from kairos_core.errors import EngineError
 from kairos_core.host.redaction import without_logins
-from kairos_sdk.host.netrc_login import LOGIN_ADVICE, NetrcHandler
+from kairos_sdk.host.http_client import basic_authorization, cause_of, send
+from kairos_sdk.host.netrc_login import LOGIN_ADVICE, login_for
 from kairos_sdk.host.partial_download import (
     InvalidReleaseError,
     PartialDownload,
     check_disk_space,
     open_partial_download,
 )
-from kairos_sdk.host.proxy import PROXY_CA, proxy_for
 from kairos_sdk.text import has_login
 from kairos_sdk.transfers.watch import TransferState
 
@@ -45,8 +49,8 @@ TEXT_TIME = 60.0
 _RETRIED_CODES = (408, 425, 429)
 """HTTP status codes that are retried, in addition to 500 and above. Source: RFC 9110 and 6585."""
 
-SYSTEM_CERTIFICATES = ("/etc/ssl/cert.pem", "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt")
-"""The certificate authorities of macOS, Debian and Fedora, for a Python that finds none by itself."""
+MAX_REDIRECTS = 10
+"""Redirects that are followed for one file. A release on GitHub needs two."""
 
 _RETRY_ADVICE = "Check the network and the server; a partial download is kept, and the next attempt resumes it."
 _log = logging.getLogger(__name__)
@@ -115,16 +119,17 @@ class Downloader:
         """
 
         def attempt(deadline: float) -> bytes:
-            redirects = _Redirects(stop_at)
             data = b""
-            with self._opened(url, advice, redirects) as response:
-                for chunk in () if redirects.target else self._chunks(response, deadline):
+            with self._opened(url, advice, {}, stop_at) as response:
+                if response.get_redirect_location():
+                    return response.headers["Location"].encode()
+                for chunk in self._chunks(response, deadline):
                     data += chunk
                     if len(data) > limit:
                         raise TooLargeError(
                             f"the file at {url} has more than {limit >> 10} kB: it is not a {self.name} release file."
                         )
-            return redirects.target.encode() or data
+            return data
 
         return self._retry(url, attempt, TEXT_TIME)
 
@@ -152,12 +157,12 @@ class Downloader:
         return part.digest()
 
     def _continue(self, url: str, part: PartialDownload, deadline: float, advice: str) -> None:
-        with self._opened(url, advice, _Redirects(), part.headers()) as response:
+        with self._opened(url, advice, part.headers()) as response:
             if response.status == 416:
                 return  # nothing left to download; the checksum shows whether the file is complete
             if response.status != 206:
-                part.restart(response.headers["ETag"])
-            elif not part.resume(response.headers["Content-Range"]):
+                part.restart(response.headers.get("ETag"))
+            elif not part.resume(response.headers.get("Content-Range")):
                 part.restart()
                 raise _TransientError("the server sent a different byte range than requested")
             length = _length(response) or 0
@@ -196,28 +201,71 @@ class Downloader:
 
     @contextmanager
     def _opened(
-        self, url: str, advice: str, redirects: _Redirects, headers: dict[str, str] | None = None
-    ) -> Iterator[Any]:
-        request = Request(url, headers={"User-Agent": "kairos", **(headers or {})})  # noqa: S310 - callers check it
-        try:
-            with _reading():
-                opener = build_opener(redirects, _Proxies(), _TrustingHandler(), NetrcHandler())
-                response = opener.open(request, timeout=self.timeouts.silence)
-        except HTTPError as error:
-            if not redirects.target and not (error.code == 416 and headers):
-                error.close()  # it holds the connection
-                if error.code in _RETRIED_CODES or error.code >= 500:
-                    raise _TransientError(f"{error.code} {error.reason}") from None
-                # The reason phrase of a redirect contains its target, whose query may include a key.
-                reason = "invalid redirect" if error.code < 400 else error.reason
-                raise _failure(url, f"{error.code} {reason}", LOGIN_ADVICE if error.code == 401 else advice) from None
-            response = error
-        except _PermanentError as error:
-            raise _failure(url, error, advice) from None
-        with response:
+        self, url: str, advice: str, headers: Mapping[str, str], stop_at: Callable[[str], object] | None = None
+    ) -> Iterator[BaseHTTPResponse]:
+        """Provide a good response, or a redirect that `stop_at` accepts. Raises DownloadError, _TransientError."""
+        with ExitStack() as stack:
+            try:
+                with _reading():
+                    is_file = urlsplit(url).scheme == "file"
+                    opening = _local_file(url) if is_file else self._followed(url, headers, stop_at)
+                    response = stack.enter_context(opening)
+            except _PermanentError as error:
+                raise _failure(url, error, advice) from None
+            code = response.status
+            if code in _RETRIED_CODES or code >= 500:
+                raise _TransientError(f"{code} {response.reason}")
+            is_expected = code < 300 or response.get_redirect_location() or (code == 416 and headers)
+            if not is_expected:
+                # The reason phrase of a redirect may contain its target, whose query may include a key.
+                reason = "invalid redirect" if code < 400 else response.reason
+                raise _failure(url, f"{code} {reason}", LOGIN_ADVICE if code == 401 else advice)
             yield response
 
-    def _chunks(self, response: Any, deadline: float) -> Iterator[bytes]:
+    @contextmanager
+    def _followed(
+        self, url: str, headers: Mapping[str, str], stop_at: Callable[[str], object] | None
+    ) -> Iterator[BaseHTTPResponse]:
+        """Follow redirects, and provide the last response. Each request gets its own proxy and login."""
+        first_host = parse_url(url).host
+        for _ in range(MAX_REDIRECTS + 1):
+            parts = parse_url(url)  # `urlsplit` may find another host than the one to which urllib3 connects
+            if parts.auth or parts.scheme not in ("http", "https"):
+                raise ValueError("invalid URL")
+            # Anybody on the path can redirect plain HTTP, and would then read the login for a host of their choice.
+            may_log_in = parts.scheme == "https" or parts.host == first_host
+            with self._requested(parts, headers, may_log_in=may_log_in) as response:
+                if location := response.get_redirect_location():
+                    url = urljoin(url, quote(location, safe=punctuation, encoding="latin-1"))
+                    response.headers["Location"] = url
+                if not location or (stop_at and stop_at(url)):
+                    yield response
+                    return
+            scheme = urlsplit(url).scheme
+            if scheme not in ("https", parts.scheme):
+                raise _PermanentError(
+                    f"the server redirects from {parts.scheme} to {scheme}, and Kairos does not follow such redirects"
+                )
+        raise _PermanentError(f"{response.status} invalid redirect")
+
+    @contextmanager
+    def _requested(self, url: Url, headers: Mapping[str, str], *, may_log_in: bool) -> Iterator[BaseHTTPResponse]:
+        """Send a request, and if it is refused, repeat it once with the login for its host.
+
+        The first request has none, so an outdated entry for github.com does not break a public download. Some servers
+        hide private files behind 403 or 404.
+        """
+        headers = {"User-Agent": "kairos", **headers}
+        with send(f"GET {url}", headers, self.timeouts.silence) as response:
+            login = login_for(url.host or "") if may_log_in and response.status in (401, 403, 404) else None
+            if login is None:
+                yield response
+                return
+        headers = {**headers, "Authorization": basic_authorization(login.encode())}
+        with send(f"GET {url}", headers, self.timeouts.silence) as response:
+            yield response
+
+    def _chunks(self, response: BaseHTTPResponse, deadline: float) -> Iterator[bytes]:
         """Yield a response's bytes as they arrive, so that a timeout or a broken connection loses no received data."""
         length = _length(response)
         received = 0
@@ -226,7 +274,7 @@ class Downloader:
             if time.monotonic() > deadline:
                 raise _TransientError(f"the download took too long; {received} bytes were received in the last attempt")
             with _reading():
-                chunk = response.read1(1 << 16)
+                chunk = response.read1(1 << 16, decode_content=False)
             if not chunk:
                 break
             received += len(chunk)
@@ -247,64 +295,15 @@ class _PermanentError(Exception):
     """A permanent error: a retry will not succeed."""
 
 
-class _Redirects(HTTPRedirectHandler):
-    """Follows HTTP redirects, except those from HTTPS to HTTP and those whose target `stop_at` accepts."""
-
-    def __init__(self, stop_at: Callable[[str], object] | None = None) -> None:
-        self._stop_at = stop_at
-        self.target = ""
-
-    def redirect_request(  # noqa: PLR0913, PLR0917 - urllib's signature
-        self, req: Request, fp: Any, code: int, msg: str, headers: Any, newurl: str
-    ) -> Request | None:
-        if self._stop_at and self._stop_at(newurl):
-            self.target = newurl
-            return None
-        fp.close()  # otherwise urllib reads the whole body, which may be endless
-        scheme = urlsplit(newurl).scheme
-        if scheme not in ("https", req.type):
-            raise _PermanentError(
-                f"the server redirects from {req.type} to {scheme}, and Kairos does not follow such redirects"
-            )
-        return super().redirect_request(req, fp, code, msg, headers, newurl)
-
-
-class _Proxies(ProxyHandler):
-    """Selects the proxy for each request, since a redirect may lead to another host."""
-
-    def proxy_open(self, req: Request, proxy: str, type: str) -> Any:
-        if selected := proxy_for(req.full_url):
-            return super().proxy_open(req, selected, type)
-        req.remove_header("Proxy-authorization")  # a redirect has copied it
-        return None
-
-
-class _TrustingHandler(HTTPSHandler):
-    """Verifies a server with `tls_context`, which is loaded only for an https URL."""
-
-    def https_open(self, req: Request) -> HTTPResponse:
-        return self.do_open(HTTPSConnection, req, context=tls_context())
-
-
-def tls_context() -> ssl.SSLContext:
-    """Return a context that trusts Python's certificate authorities, or else the system's.
-
-    python.org's Python for macOS has none until its user runs `Install Certificates.command`. The context accepts what
-    curl accepts: a CA without the extensions of RFC 5280, as many proxies have, and an intermediate CA as the anchor.
-    """
-    context = ssl.create_default_context()
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-    is_chosen = os.environ.get("SSL_CERT_FILE") or os.environ.get("SSL_CERT_DIR")
-    if not is_chosen and not context.cert_store_stats()["x509_ca"]:
-        for file in filter(os.path.isfile, SYSTEM_CERTIFICATES):
-            context.load_verify_locations(file)
-    if bundle := os.environ.get("CURL_CA_BUNDLE"):
-        with suppress(OSError):  # like an unusable SSL_CERT_FILE, it adds no trust
-            context.load_verify_locations(bundle)
-    if authority := os.environ.get(PROXY_CA):
-        context.load_verify_locations(cadata=authority)
-    return context
+@contextmanager
+def _local_file(url: str) -> Iterator[BaseHTTPResponse]:
+    """Provide the file of a `file:` URL as a response."""
+    parts = urlsplit(url)
+    if parts.netloc not in ("", "localhost"):
+        raise ValueError("invalid URL")
+    with open(url2pathname(parts.path), "rb") as file:
+        headers = {"Content-Length": str(os.fstat(file.fileno()).st_size)}
+        yield HTTPResponse(file, headers, 200, preload_content=False, enforce_content_length=False)
 
 
 @contextmanager
@@ -312,10 +311,8 @@ def _reading() -> Iterator[None]:
     """Convert network errors to _TransientError or _PermanentError."""
     try:
         yield
-    except HTTPError:
-        raise
-    except (OSError, HTTPException, ValueError) as error:
-        reason: Any = error.reason if isinstance(error, URLError) else error  # it only wraps the cause
+    except (OSError, HTTPError, HTTPException, ValueError) as error:
+        reason = cause_of(error)
         if isinstance(reason, ssl.SSLCertVerificationError):
             raise _PermanentError(
                 f"{reason.verify_message}; is the clock right, and does this machine trust the certificate's issuer?"
@@ -333,6 +330,6 @@ def _failure(url: str, reason: object, advice: str) -> DownloadError:
     return DownloadError(message, str(reason), is_transient=isinstance(reason, _TransientError))
 
 
-def _length(response: Any) -> int | None:
-    text = response.headers["Content-Length"] or ""
+def _length(response: BaseHTTPResponse) -> int | None:
+    text = response.headers.get("Content-Length", "")
     return int(text) if text.isdecimal() else None

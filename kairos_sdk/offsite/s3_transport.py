@@ -6,16 +6,16 @@ import socket
 import ssl
 from collections.abc import Iterator
 from typing import Any
-from urllib.parse import unquote, urlsplit
+from urllib.parse import urlsplit
 
 import urllib3
 from urllib3 import exceptions
 from urllib3.connection import HTTPConnection, HTTPSConnection
 
 from kairos_sdk.errors import OperationError
-from kairos_sdk.host.download import tls_context
+from kairos_sdk.host.http_client import connections_to
 from kairos_sdk.host.linux import TCP_NOTSENT_LOWAT
-from kairos_sdk.host.proxy import proxy_for
+from kairos_sdk.host.tls_trust import tls_context
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.pacing import Pacer
 from kairos_sdk.offsite.s3_refusals import Refusal
@@ -155,17 +155,12 @@ def explain_connection(error: exceptions.HTTPError, endpoint: str) -> str:
 
 def _connections(destination: Destination) -> urllib3.PoolManager:
     endpoint = urlsplit(destination.endpoint)
-    options: dict[str, Any] = {"timeout": TIMEOUT}
+    context = None
     if endpoint.scheme == "https":  # the certificate authorities take time to load
-        options["ssl_context"] = _private_context(destination.ca) if destination.ca else tls_context()
-        options["ssl_context"].sslsocket_class = _Socket
-    proxy = proxy_for(destination.endpoint)
-    if proxy is None:
-        return urllib3.PoolManager(**options)
+        context = _private_context(destination.ca) if destination.ca else tls_context()
+        context.sslsocket_class = _Socket
     try:
-        url = urllib3.util.parse_url(proxy)
-        login = urllib3.make_headers(proxy_basic_auth=unquote(url.auth)) if url.auth else {}
-        return urllib3.ProxyManager(url._replace(auth=None).url, proxy_headers=login, **options)
+        return connections_to(destination.endpoint, TIMEOUT, context)
     except ValueError:
         raise OperationError(f"{endpoint.scheme.upper()}_PROXY is not the URL of an HTTP proxy. Correct it") from None
 

@@ -1,5 +1,6 @@
 """Downloads from a mirror that needs a login, or has a certificate from a company's own CA."""
 
+import logging
 import ssl
 import threading
 from base64 import b64encode
@@ -82,6 +83,20 @@ def test_a_redirect_over_plain_http_cannot_ask_for_another_hosts_login(mirror):
     with pytest.raises(DownloadError, match="401"):
         read(f"http://127.0.0.1:{port}/200/localhost:{port}/401")
     assert logins == [None, None]
+
+
+def test_a_redirect_cannot_pass_off_its_host_as_one_with_a_login(mirror):
+    port, logins = mirror
+    with pytest.raises(DownloadError):
+        read(f"http://localhost:{port}/200/127.0.0.1:{port}\\@localhost/401")
+    assert LOGIN not in logins
+
+
+def test_the_target_of_a_redirect_reaches_no_debug_log(mirror, caplog):
+    caplog.set_level(logging.DEBUG)
+    port, _ = mirror
+    assert read(f"http://localhost:{port}/200/localhost:{port}/200") == b"content"
+    assert "/200" not in caplog.text
 
 
 def test_a_loop_of_logins_and_redirects_ends(mirror):

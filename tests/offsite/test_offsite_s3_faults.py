@@ -310,7 +310,7 @@ def test_a_proxy_gets_its_login_and_is_bypassed_for_a_private_address(service, m
     assert proxied.target == "http://s3.invalid/bucket/home/a"
     assert tunnel.method == "CONNECT"
     for each in (proxied, tunnel):
-        assert base64.b64decode(each.headers["proxy-authorization"].split()[1]) == b"me:p@ss"
+        assert base64.b64decode(each.headers["Proxy-Authorization"].split()[1]) == b"me:p@ss"
     assert direct.target == "/bucket/home/a"
 
 

@@ -282,7 +282,7 @@ def test_a_python_without_certificates_trusts_those_of_the_system(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ssl.SSLContext, "load_default_certs", lambda *_: None)  # as python.org's Python for macOS
-    monkeypatch.setattr("kairos_sdk.host.download.SYSTEM_CERTIFICATES", ("/missing", str(certificate(tmp_path))))
+    monkeypatch.setattr("kairos_sdk.host.tls_trust.SYSTEM_CERTIFICATES", ("/missing", str(certificate(tmp_path))))
     for name in ("SSL_CERT_FILE", "SSL_CERT_DIR"):
         monkeypatch.delenv(name, raising=False)
     with served(tmp_path / "certificate.pem") as releases:

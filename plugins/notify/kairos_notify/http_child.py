@@ -11,19 +11,17 @@ import os
 import socket
 import ssl
 import sys
-from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from http.client import HTTPException
 from typing import Any
-from urllib.error import URLError
 from urllib.parse import unquote_to_bytes, urlsplit
-from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector, ProxyHandler, Request
+
+from urllib3.exceptions import HTTPError
 
 from kairos_core import __version__
-from kairos_sdk.host.download import tls_context
-from kairos_sdk.host.proxy import proxy_for
+from kairos_sdk.host.http_client import basic_authorization, cause_of, send
 
 MAX_ANSWER = 1 << 16
 """Bytes of an answer that are read."""
@@ -38,21 +36,11 @@ def perform(request: Mapping[str, Any]) -> dict[str, Any]:
     login, _, address = parts.netloc.rpartition("@")
     headers = {"User-Agent": f"kairos/{__version__}", **request["headers"]}
     if login:
-        user, _, password = login.partition(":")
-        credentials = unquote_to_bytes(user) + b":" + unquote_to_bytes(password)
-        headers["Authorization"] = f"Basic {b64encode(credentials).decode()}"
+        headers["Authorization"] = basic_authorization(unquote_to_bytes(login))
     url = parts._replace(netloc=address).geturl()
-    opener = OpenerDirector()
-    if proxy := proxy_for(url):
-        opener.add_handler(ProxyHandler({parts.scheme: proxy}))
-    opener.add_handler(HTTPHandler())
-    if parts.scheme == "https":  # the certificate authorities take time to load
-        opener.add_handler(HTTPSHandler(context=tls_context()))
-    body = request["body"].encode() or None
-    prepared = Request(url, body, headers, method=request["method"])  # noqa: S310 - the opener knows only HTTP
-    with opener.open(prepared, timeout=SOCKET_TIMEOUT) as response:
+    with send(f"{request['method']} {url}", headers, SOCKET_TIMEOUT, request["body"].encode() or None) as response:
         result = {"status": response.status, "retry_after": _retry_after(response.headers)}
-        with suppress(OSError, HTTPException):  # the status alone says that the message has arrived
+        with suppress(OSError, HTTPError):  # the status alone says that the message has arrived
             if request["wants_body"]:
                 result["body"] = response.read(MAX_ANSWER).decode(errors="replace")
         return result
@@ -65,14 +53,12 @@ def _retry_after(headers: Mapping[str, str]) -> float:
         if value.isdecimal():
             return float(value[:9])
         return max((parsedate_to_datetime(value) - parsedate_to_datetime(headers["Date"])).total_seconds(), 0.0)
-    except (ValueError, TypeError, OverflowError):
+    except (ValueError, KeyError, OverflowError):
         return 0.0
 
 
 def reason_of(error: object) -> str:
     """Describe a failure without the exception's own text."""
-    if isinstance(error, URLError):
-        return reason_of(error.reason)
     if isinstance(error, ssl.SSLCertVerificationError):
         return "its TLS certificate has expired, is for another name, or is from a CA that the machine does not trust"
     reasons: dict[type[Exception], str] = {
@@ -95,7 +81,7 @@ def main() -> None:
     try:
         result = perform(json.loads(sys.stdin.read()))
     except Exception as error:
-        result = {"reason": reason_of(error)}
+        result = {"reason": reason_of(cause_of(error))}
     sys.stdout.write(json.dumps(result))
 
 

@@ -64,6 +64,14 @@ async def test_a_request_goes_through_the_proxy_with_its_login_as_a_header(monke
     assert f"Authorization: Basic {b64encode(b'me:a@b#').decode()}\r\n" in heads[0]
 
 
+@pytest.mark.parametrize("password", ["a/b#c@ä", "a%2Fb%23c%40%C3%A4"])
+async def test_the_password_of_a_proxy_may_have_any_character(monkeypatch, password):
+    async with server(ok()) as (proxy, heads):
+        monkeypatch.setenv("http_proxy", f"http://me:{password}@{proxy}")
+        await perform(Request(url="http://ntfy.invalid/topic", body="text"))
+    assert f"Proxy-Authorization: Basic {b64encode('me:a/b#c@ä'.encode()).decode()}\r\n" in heads[0]
+
+
 async def test_a_server_at_a_private_address_is_reached_without_the_proxy(monkeypatch):
     async with server(ok()) as (address, heads):
         monkeypatch.setenv("http_proxy", f"http://{address}")

@@ -10,7 +10,7 @@ from base64 import b64encode
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from kairos_core import Address
-from kairos_sdk.host.download import tls_context
+from kairos_sdk.host.tls_trust import tls_context
 from kairos_sdk.http_status import status_code
 
 _DEFAULT_PORTS = {"http": 80, "https": 443}
