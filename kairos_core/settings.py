@@ -57,9 +57,9 @@ class Settings:
         dataclasses.dataclass(frozen=True, kw_only=True)(cls)
 
     def find_mistakes(self) -> Iterable[tuple[tuple[str | int, ...], str]]:
-        """Return the valid values that cannot take effect. Each becomes a warning wherever a configuration is read.
+        """Return the valid values that cannot take effect. Each is an error, but stops no agent that has joined.
 
-        An item has the keys that lead to the value, and the words that follow the setting's name in the warning, such
+        An item has the keys that lead to the value, and the words that follow the setting's name in the message, such
         as "has no effect without port. Set port too". Only the class of a whole section is asked.
         """
         return ()

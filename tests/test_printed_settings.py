@@ -1,4 +1,4 @@
-"""Each setting that the manual prints is in effect or reported, if it is typed as printed into the cluster's file."""
+"""Each setting that the manual prints is in effect or an error, if it is typed as printed into the cluster's file."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ from kairos_deploy.new_config import Choices, new_config
 from kairos_fleet.cli.apply import _read
 
 from kairos_app.cli.agent.install import install
-from kairos_app.cli.agent.start import read_config
 from kairos_app.cli.configuration.validate import validate
 from kairos_app.doctor.effective_config import effective_settings
+from kairos_app.install.agent_config import agent_config
 from kairos_core import ConfigError
-from kairos_core.agent.assembly import make_parts
 from kairos_core.config import Config, parse_config
 from kairos_core.config.key_paths import blocks_of
 from kairos_core.registry.registry import load_plugins
@@ -65,23 +64,12 @@ def test_the_manual_has_settings_to_check() -> None:
     assert {("p2p.disable_dht", "true"), ("p2p.minimum_nodes", "1"), ("p2p.apps.private", "")} <= set(PRINTED)
 
 
-def test_each_printed_name_is_reported_with_its_line_and_the_nested_form(clusters_file: str) -> None:
-    first = clusters_file.count("\n") + 1
-    for lines in (dict(PRINTED), dict.fromkeys(dict(PRINTED), "")):  # with the printed values, and without any
-        warnings = parse(clusters_file + "".join(f"{name}: {value}\n" for name, value in lines.items())).warnings
-        assert len(warnings) == len(lines)
-        for number, (name, warning) in enumerate(zip(lines, warnings, strict=True), first):
-            assert warning.startswith(f"file, line {number}: {name} has no effect here. ")
-            assert f"{name.rpartition('.')[2]}: …}}" in warning
-
-
 @pytest.mark.parametrize(("name", "value"), [each for each in PRINTED if each[1] and not each[0].startswith("kairos.")])
-def test_a_printed_value_takes_effect_in_the_form_that_its_warning_shows(
-    clusters_file: str, name: str, value: str
-) -> None:
-    [warning] = parse(f"{clusters_file}{name}: {value}\n").warnings
-    form = warning.partition("of its own: ")[2].replace("…", value)
-    assert_in_effect(clusters_file, form)
+def test_a_printed_value_takes_effect_as_it_is_printed(clusters_file: str, name: str, value: str) -> None:
+    nested = "{" + name.replace(".", ": {") + f": {value}" + "}" * (name.count(".") + 1)
+    typed, expected = (parse(clusters_file, text) for text in (f"{name}: {value}", nested))
+    assert typed == expected
+    assert_in_effect(clusters_file, nested)
 
 
 @pytest.mark.parametrize("name", sorted({name for name, _ in PRINTED if name.startswith("p2p.")}))
@@ -112,34 +100,34 @@ def assert_in_effect(clusters_file: str, text: str) -> None:
         assert any(each.startswith(name) for each in (*from_text, *from_file)), name
 
 
-def test_every_way_into_the_configuration_gives_the_same_warnings(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    text = (
-        f"p2p:\n  network_token: {TOKEN}\n  proxy: {{url: 'http://ann:hunter2@proxy:3128'}}\n"
-        "k3s: {registries: {configs: {a.example: {auth: {username: ann}}}}}\n"
-        "p2p.disable_dht: true\n"
-    )
+@pytest.mark.parametrize(
+    "line", ["disable_dht: true", "k3s: {registries: {configs: {a.example: {auth: {password: hunter2}}}}}"]
+)
+def test_every_way_into_the_configuration_refuses_a_mistake_with_the_same_error(tmp_path: Path, line: str) -> None:
+    text = f"p2p:\n  network_token: {TOKEN}\n{line}\n"
     file = tmp_path / "etc/kairos/kairos.yaml"
     file.parent.mkdir(parents=True)
     file.write_text(text)
     for program in (tmp_path / "usr/lib/systemd/systemd", tmp_path / PROGRAM.relative_to("/")):
         program.parent.mkdir(parents=True)
         program.touch()
-    printed = {
-        "validate": CliRunner().invoke(validate, [str(file)]).stderr,
-        "install": CliRunner().invoke(install, ["--root", str(tmp_path)]).stderr,
-    }
-    check_file(ConfigFile.parse(file, text))
-    printed["deploy"] = capsys.readouterr().err
-    _read(file, [])
-    printed["apply"] = capsys.readouterr().err
-    plugins = load_plugins()
-    of_agent = make_parts(read_config(lambda: [(str(file), text)], plugins), plugins, tmp_path, "node").warnings
+    validated = CliRunner().invoke(validate, [str(file)])
+    assert validated.exit_code == 1
+    [error] = validated.stderr.removeprefix("Error: ").splitlines()
+    assert error.startswith(f"{file}, line 3: ")
+    assert "hunter2" not in error
 
-    expected = [line.removeprefix("Warning: ") for line in printed["validate"].splitlines()]
-    assert len(expected) == 3
-    assert of_agent[:3] == expected
-    for command, output in printed.items():
-        assert [output.count(each) for each in expected] == [1, 1, 1], command
-        assert "hunter2" not in output
+    assert str(CliRunner().invoke(install, ["--root", str(tmp_path)]).exception) == error
+    with pytest.raises(ConfigError, match=re.escape(error)):
+        check_file(ConfigFile.parse(file, text))
+    with pytest.raises(ConfigError, match=re.escape(error)):
+        agent_config([(str(file), text)], load_plugins(), tmp_path)
+
+
+def test_apply_refuses_a_file_with_a_misplaced_setting(tmp_path: Path) -> None:
+    file = tmp_path / "change.yaml"
+    file.write_text("p2p.dns: true\ndisable_dht: true\n")
+    with pytest.raises(ConfigError, match="line 2: disable_dht has no effect here"):
+        _read(file, [])
+    file.write_text("p2p.dns: true\n")
+    assert list(_read(file, [])) == [("p2p", "dns")]

@@ -220,7 +220,7 @@ class NodeReport:
         self, situation: Situation, of_machines: Sequence[Finding], of_jobs: Sequence[Finding]
     ) -> list[Finding]:
         """Return the findings that the status shows below its summary."""
-        found = list(map(configuration_advice, self._node.parts.warnings))
+        found = [configuration_advice(each, self._node.config.mistakes) for each in self._node.parts.warnings]
         if clock := self._driver.clock.warning:
             found.append(Finding("clock", Severity.WRONG, clock, kind=CLOCK_SKEW))
         faults = [each for each in of_jobs if each.check in (THIS_MACHINE, OTHER_MACHINES)]
@@ -422,6 +422,7 @@ class NodeReport:
             plugins=tuple(self._plugin_rows()),
             warnings=self._errors(),
             advice=self._node.parts.warnings,
+            mistakes=self._node.config.mistakes,
             arriving=frozenset(unheard) - {view.me},
             is_linked=is_linked(),
             deleted=reported.deleted,

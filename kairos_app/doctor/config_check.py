@@ -30,10 +30,15 @@ class CheckedConfig:
 
 
 def check_config(documents: Documents, *, allow_missing: bool = False) -> CheckedConfig:
-    """Check cloud-config files, given as (name, text). Raises ConfigError if they cannot be parsed.
+    """Check cloud-config files, given as (name, text). Raises ConfigError if a setting is invalid or cannot work.
 
     With `allow_missing`, the settings of plugins that are not installed only cause a warning.
     """
-    installed = load_plugins()
-    config = parse_with_plugins(documents, installed, allow_missing=allow_missing)
-    return CheckedConfig(config, plugin_problems(documents, config, installed))
+    config = parse_with_plugins(documents, load_plugins(), allow_missing=allow_missing)
+    config.refuse_mistakes()
+    return check_plugins(documents, config)
+
+
+def check_plugins(documents: Documents, config: Config) -> CheckedConfig:
+    """Check the choice of plugins in a configuration that was parsed from `documents`."""
+    return CheckedConfig(config, plugin_problems(documents, config, load_plugins()))

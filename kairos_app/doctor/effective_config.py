@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from kairos_core.config.introspection import Model
 
 _FLAG = re.compile(r"--?[A-Za-z][\w-]*")
-_NO_BLOCKS = ("settings", "warnings", "paths", "unchecked")
+_NO_BLOCKS = ("settings", "warnings", "paths", "unchecked", "mistakes")
 
 
 @dataclass(frozen=True, slots=True)

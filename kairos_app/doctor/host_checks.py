@@ -118,7 +118,7 @@ def examine_host(
             Finding("configuration", Severity.WRONG, each, listing, code="configuration-invalid") for each in refusals
         )
         return
-    advice = map(configuration_advice, (*config.warnings, *plugins.warnings))
+    advice = (configuration_advice(each, config.mistakes) for each in (*config.warnings, *plugins.warnings))
     warnings = [replace(each, check="configuration") for each in advice]
     files = "1 file is" if len(documents) == 1 else f"{len(documents)} files are"
     yield from warnings or [Finding("configuration", Severity.OK, f"{files} valid")]

@@ -18,14 +18,14 @@ from kairos_core.config.misplaced_keys import ignored_keys
 from kairos_core.config.parse import rewritten
 from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.errors import KairosError
+from kairos_core.errors import ConfigError, KairosError
 from kairos_core.host.files import read_documents
 from kairos_core.host.redaction import REDACTION
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 from kairos_core.yaml.composer import compose
-from kairos_core.yaml.tree import Mark, YamlNode, leaves, merge, show_key
+from kairos_core.yaml.tree import Mark, YamlNode, leaves, merge, printable, show_key
 from kairos_core.yaml.verbatim import dump_line
 
 __all__ = ["check_partial_plugins"]
@@ -56,6 +56,8 @@ def read_partial_config(
     found = {}
     foreign = set()
     root = rewritten(documents, sections).root
+    if misplaced := ignored_keys(root, sections):  # each machine finds the other mistakes, with its own files
+        raise ConfigError("\n".join(map(printable, misplaced.values())))
     for path, node in leaves(root):
         if node.mark.order == 0:
             continue
@@ -67,7 +69,7 @@ def read_partial_config(
         else:
             foreign.add(path[0])
     # In a machine's own files, other tools read these blocks. Here, nothing does.
-    if names := ", ".join(map(show_key, sorted(foreign - ignored_keys(root, sections).keys()))):
+    if names := ", ".join(map(show_key, sorted(foreign))):
         return found, [*warnings, f"Kairos does not read these blocks, so they are ignored: {names}"]
     return found, list(warnings)
 

@@ -9,9 +9,9 @@ from pathlib import Path
 from kairos_app.doctor.file_permissions import Document
 from kairos_app.doctor.host_checks import examine_requirements, look, possible_previews
 from kairos_app.doctor.plugin_settings import as_the_agent
-from kairos_app.install.network_files import with_applied
+from kairos_app.health.cluster_checks import configuration_advice
+from kairos_app.install.agent_config import agent_config
 from kairos_core.model import Command, Finding, Remedy, Severity
-from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import load_plugins
 from kairos_sdk.findings import PREDICTIVE_NOTES
 
@@ -33,7 +33,8 @@ def find_obstacles(documents: Sequence[Document], state: Path) -> list[Finding]:
     found: list[Finding] = []
     try:
         installed = load_plugins()
-        config, plugins = as_the_agent(parse_with_plugins(with_applied(documents, state), installed), installed)
+        config, plugins = as_the_agent(agent_config(documents, installed, state), installed)
+        found.extend(configuration_advice(each, config.mistakes) for each in config.mistakes)
         findings = examine_requirements(look(documents, state), config, plugins, possible_previews(config, plugins))
         found.extend(obstacles_among(findings))
     except Exception as error:
@@ -41,6 +42,11 @@ def find_obstacles(documents: Sequence[Document], state: Path) -> list[Finding]:
         remedy = Remedy("see the error with ", Command("kairos doctor"))
         found.append(Finding("checks", Severity.WRONG, message, remedy, code="check-failed"))
     return found
+
+
+def is_certain(obstacle: Finding) -> bool:
+    """Return True if the machine cannot work as its files say, and False if it only may not."""
+    return obstacle.verdict is Severity.WRONG and obstacle.code not in (*_MAY_COME_FROM_CLUSTER, "check-failed")
 
 
 def obstacles_among(findings: Iterable[Finding]) -> Iterator[Finding]:

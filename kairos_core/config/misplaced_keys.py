@@ -1,7 +1,4 @@
-"""Recognizes settings that are written where Kairos does not read them, and shows the form that works.
-
-Such settings are only reported. If a new version began to obey them, an upgrade would change running clusters.
-"""
+"""Recognizes settings that are written where Kairos does not read them, and shows the form that works."""
 
 from __future__ import annotations
 
@@ -48,7 +45,7 @@ _MAX_PLACES = 3
 
 
 def ignored_keys(root: YamlNode, sections: Sections) -> dict[str, str]:
-    """Return a warning for each top-level key that seems to be meant for Kairos, but that it does not read."""
+    """Return a sentence for each top-level key that seems to be meant for Kairos, but that it does not read."""
     blocks = blocks_of(sections)
     unread = {key: node for key, node in root.children.items() if key not in blocks}
     if not unread:

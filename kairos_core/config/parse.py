@@ -1,7 +1,7 @@
 """Parses cloud-config files into a `Config`, or raises one error that lists the problems.
 
-Steps: read each file, merge later files over earlier ones, rewrite deprecated settings, check for unknown keys, then
-validate the values with the core's models and each plugin's model.
+Steps: read each file, nest keys with dots, merge later files over earlier ones, rewrite deprecated settings, check
+for unknown keys, then validate the values with the core's models and each plugin's model.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
+from kairos_core.config.dotted_keys import nest_dotted_keys
 from kairos_core.config.edgevpn_env import apply_edgevpn_env
 from kairos_core.config.error_messages import Problem, dotted, from_validation, mark_of, nearest, raise_any, unknown_key
 from kairos_core.config.introspection import Model, is_open, select
@@ -28,12 +29,13 @@ from kairos_core.config.migration import (
     unify_enable_keys,
 )
 from kairos_core.config.misplaced_keys import OTHER_TOOLS, Places, ignored_keys
-from kairos_core.config.proxy_warnings import proxy_warnings
+from kairos_core.config.mistakes import config_mistakes, unused_engines
+from kairos_core.config.proxy_mistakes import proxy_mistakes
 from kairos_core.config.sections import CloudConfig, Config
-from kairos_core.config.warnings import ENGINE_BLOCKS, config_warnings, unused_engine_warnings, wants_kubernetes
+from kairos_core.config.warnings import ENGINE_BLOCKS, config_warnings, wants_kubernetes
 from kairos_core.errors import ConfigError
 from kairos_core.settings import Settings
-from kairos_core.yaml.loader import Document, read_document
+from kairos_core.yaml.loader import read_document
 from kairos_core.yaml.tree import Mark, YamlNode, merge, printable, without_node
 
 _EXTENDED = ("k3s", "k3s-agent", "kubevip", "p2p.vpn")
@@ -81,17 +83,18 @@ def parse_config(
     settings, refused = _settings(tree.root, sections)
     raise_any([*problems, *found, *refused])
     assert config is not None
-    warnings = tuple(map(printable, (*tree.warnings, *_warnings(config, settings, tree.root, sections))))
+    mistakes = tuple(map(printable, _mistakes(config, settings, tree.root, sections)))
+    warnings = (*map(printable, (*tree.warnings, *config_warnings(config, tree.root))), *mistakes)
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
-    return Config(**ours, settings=settings, warnings=warnings, unchecked=tuple(unchecked))
+    return Config(**ours, settings=settings, warnings=warnings, unchecked=tuple(unchecked), mistakes=mistakes)
 
 
-def _warnings(config: CloudConfig, settings: dict[str, object], root: YamlNode, sections: Sections) -> Iterator[str]:
-    """Yield the warnings about a valid configuration. Every command and the agent get them from here."""
+def _mistakes(config: CloudConfig, settings: dict[str, object], root: YamlNode, sections: Sections) -> Iterator[str]:
+    """Yield the settings of a valid configuration that cannot be obeyed. Commands and the agent get them from here."""
     yield from ignored_keys(root, sections).values()
-    yield from config_warnings(config, root)
-    yield from proxy_warnings(config)
-    yield from unused_engine_warnings(config, root, sections)
+    yield from config_mistakes(config, root)
+    yield from proxy_mistakes(config)
+    yield from unused_engines(config, root, sections)
     for section, values in settings.items():
         for keys, mistake in values.find_mistakes() if isinstance(values, Settings) else ():
             path = (*section.split("."), *keys)
@@ -100,10 +103,8 @@ def _warnings(config: CloudConfig, settings: dict[str, object], root: YamlNode, 
 
 def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
     """Read and merge configuration files, and rewrite deprecated settings. Raises ConfigError for invalid YAML."""
-    document = _read(documents)
-    tree = Migration(document.root)
+    tree = _read(documents, sections)
     blocks = blocks_of(sections)
-    tree.warnings += document.warnings
     tree.warnings += repair_warnings(tree.root, (*blocks, *LEGACY_BLOCKS))
     known = {block: known_keys((block,), sections) for block in blocks}
     nest_unindented_keys(tree, known, OTHER_TOOLS)
@@ -129,9 +130,10 @@ def _drop_p2p_without_token(tree: Migration) -> None:
         )
 
 
-def _read(documents: Sequence[tuple[str, str]]) -> Document:
+def _read(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:
     roots = [YamlNode({}, Mark(0, documents[0][0] if documents else "no file", 1))]
     warnings: list[str] = []
+    problems: list[Problem] = []
     errors: list[str] = []
     for order, (name, text) in enumerate(documents):
         try:
@@ -139,11 +141,16 @@ def _read(documents: Sequence[tuple[str, str]]) -> Document:
         except ConfigError as error:
             errors.append(str(error))
             continue
-        roots.append(document.root)
+        root, contradictions = nest_dotted_keys(document.root, sections)
+        roots.append(root)
+        problems += contradictions
         warnings += document.warnings
     if errors:
         raise ConfigError("\n".join(errors[:5]))
-    return Document(reduce(merge, roots), tuple(warnings))
+    tree = Migration(reduce(merge, roots))
+    tree.warnings += warnings
+    tree.problems += problems
+    return tree
 
 
 def _core(root: YamlNode) -> tuple[CloudConfig | None, list[Problem]]:

@@ -32,6 +32,7 @@ from kairos_core.config.values import (
     Subnet,
     TunnelName,
 )
+from kairos_core.errors import ConfigError
 from kairos_core.net.port_ranges import ALL_PORTS, PortRanges
 from kairos_core.settings import Settings, setting
 
@@ -268,9 +269,16 @@ class Config(CloudConfig):
 
     `settings` maps a section's path ("p2p.vpn") to the validated settings of the plugin that reads it. `paths` are the
     files and directories that an agent was started with. `unchecked` has the keys of plugins that are not loaded.
+    `mistakes` are those warnings that name a setting which is misplaced, misspelt or unable to work.
     """
 
     settings: Mapping[str, Any] = setting(default_factory=dict, repr=False)
     warnings: tuple[str, ...] = ()
     paths: tuple[str, ...] = setting(default=(), repr=False)
     unchecked: tuple[str, ...] = setting(default=(), repr=False)
+    mistakes: tuple[str, ...] = setting(default=(), repr=False)
+
+    def refuse_mistakes(self) -> None:
+        """Raise ConfigError if a written setting cannot be obeyed. Only a machine that has joined runs despite that."""
+        if self.mistakes:
+            raise ConfigError("\n".join(self.mistakes))

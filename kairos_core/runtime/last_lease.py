@@ -16,6 +16,15 @@ FILE = "leased-address"
 """The file with this node's VPN address. The lease in the ledger expires if the machine is off for a day."""
 
 
+def saved_lease(state: Path) -> tuple[IPv4Address, str] | None:
+    """Return the saved VPN address and the peer id that has held it, or None if the file is missing or damaged."""
+    try:
+        address, peer = read_intact(state / FILE, is_lines).decode().split()
+        return IPv4Address(address), peer
+    except (OSError, ValueError):
+        return None
+
+
 class LastLease:
     """The file that stores the VPN address that this node last held."""
 
@@ -25,11 +34,8 @@ class LastLease:
 
     def load(self) -> IPv4Address | None:
         """Return the saved VPN address, or None if the file is missing, damaged or from another node identity."""
-        try:
-            address, peer = read_intact(self._file, is_lines).decode().split()
-            return IPv4Address(address) if peer == str(self._me) else None
-        except (OSError, ValueError):
-            return None
+        lease = saved_lease(self._file.parent)
+        return lease[0] if lease and lease[1] == str(self._me) else None
 
     def save(self, address: IPv4Address) -> None:
         """Save the VPN address to the file. A failure is only logged, since the network works without the file."""

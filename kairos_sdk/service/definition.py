@@ -47,7 +47,8 @@ class Service:
     service files for readers. A service that `notifies` reports its readiness to systemd (sd_notify(3)).
 
     The service inherits the agent's HTTP proxy, except for private addresses and for the addresses, networks and
-    domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged.
+    domains in `no_proxy`. With `no_proxy=None` it gets `environment` unchanged. With a `login_prefix`, the login of the
+    inherited proxy is only in variables whose names begin with it, such as CONTAINERD_HTTPS_PROXY.
 
     `guard` has two paths: once the first exists, the init system starts the service only if the second exists too.
     `backdated` is a file whose modification time is set to 0 before every start, if it exists.
@@ -68,6 +69,7 @@ class Service:
     backdated: str = ""
     needs_home: bool = False
     mounts: str = ""
+    login_prefix: str = ""
 
     def mounts_command(self, *, waits: bool) -> tuple[str, ...]:
         """Return a command that fails, or `waits`, while one of the `mounts` is missing; empty if there are none."""

@@ -11,7 +11,7 @@ golang.org/x/net/http/httpproxy.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 
 from kairos_core.host.netlink import interface_addresses
 from kairos_core.model import Attachment
@@ -21,6 +21,7 @@ from kairos_sdk.service.definition import MARK, Service
 
 __all__ = ["node_networks"]
 
+_LOGIN = re.compile(r"^(\w+://)?+.*@")
 _SPECIAL = re.compile(r'([\\"$`])')
 _ENTRY = re.compile(r'^([A-Za-z_][A-Za-z0-9_]*)="((?:[^\\"]|\\.)*)"$', re.MULTILINE | re.DOTALL)
 
@@ -45,7 +46,22 @@ def environment_with_proxy(service: Service, inherited: Mapping[str, str]) -> Ma
         return service.environment
     given = {name: secret.get_secret_value() for name, secret in service.environment.items()}
     added = proxy_variables(given, inherited, service.no_proxy)
+    if service.login_prefix:
+        added |= _login_apart(added, given, service.login_prefix)
     return {**service.environment, **{name: SecretStr(text) for name, text in added.items()}}
+
+
+def _login_apart(added: Mapping[str, str], given: Collection[str], prefix: str) -> dict[str, str]:
+    """Return the inherited variables without their login, and with it under the prefix. What the user gives stays."""
+    own = set(map(str.upper, given))
+    changed = {}
+    for name, url in added.items():
+        plain = _LOGIN.sub(r"\1", url)
+        if plain != url and name.upper() not in own:
+            changed[name] = plain
+            if prefix + name.upper() not in own:
+                changed[prefix + name] = url
+    return changed
 
 
 def node_networks(attachment: Attachment) -> tuple[str, ...]:

@@ -250,7 +250,7 @@ def test_blocks_of_other_tools_give_no_warning(token: str) -> None:
     [
         ("auto: {enable: false, ha: {master_nodes: 2}}", "p2p.auto.ha has no effect"),
         ("auto: {ha: {enable: false, master_nodes: 2}}", "p2p.auto.ha.master_nodes has no effect"),
-        ("auto: {ha: {enable: true}}", "there will be one master"),
+        ("auto: {ha: {enable: true}}", "gives only one master"),
         ("auto: {ha: {master_nodes: 1}}", "gives 2 masters; etcd tolerates no more failures than with 1"),
         ("vpn: {create: false, use: true}", "p2p.vpn.use: true has no effect"),
     ],

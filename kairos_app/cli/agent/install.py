@@ -14,18 +14,19 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugins.plugin_commands import find_plugin_command
 from kairos_app.cli.token import GET_KUBECONFIG
-from kairos_app.doctor.config_check import check_config
+from kairos_app.doctor.config_check import check_config, check_plugins
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
 from kairos_app.doctor.host_checks import examine_foreign_kubernetes, examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
 from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.health.summary import as_warning
+from kairos_app.install.agent_config import agent_config, has_run
 from kairos_app.install.definition import AgentService, RelayService
 from kairos_app.install.executable import foreign_owner, program_in, running_program
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
-from kairos_app.install.obstacles import find_obstacles
+from kairos_app.install.obstacles import find_obstacles, is_certain
 from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.election.rounds import JOIN_ONLY
 from kairos_core.errors import ConfigError
@@ -64,7 +65,8 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     """Install the agent as a service that starts at boot.
 
     Give every machine the file from `kairos init` as /etc/kairos/kairos.yaml, and run this command there. It refuses
-    an invalid configuration, and warns of what the doctor finds on this machine.
+    an invalid configuration. If the doctor finds that this machine cannot join, it installs the service all the same,
+    and exits with status 1.
 
     The service uses systemd or OpenRC, and runs this installation of Kairos. Running the command again changes
     nothing; with different options, it updates the service and restarts the agent.
@@ -78,20 +80,23 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     if options:
         raise click.UsageError(f"unexpected argument {options[0]!r}: OPTIONS are accepted only with --relay.")
     configs = [_absolute(path, root, "--config") for path in paths]
-    documents = _check_configuration(configs, root, api)
+    state = _absolute(state, root, "--state")
+    documents = _check_configuration(configs, root, api, state)
     service = AgentService(
         program=_program(root),
         configs=tuple(map(str, configs)),
-        state=str(_absolute(state, root, "--state")),
+        state=str(state),
         api=api,
     )
     # An image will run on another machine, and without root the installation fails anyway.
-    obstacles = find_obstacles(documents, Path(service.state)) if _is_live(root) and is_root() else []
+    obstacles = find_obstacles(documents, state) if _is_live(root) and is_root() else []
     for found in obstacles:
         _warn(as_warning(found))
     outcome = _install(init, service, root, now=now)
     if obstacles:
         _suggest_fixes(init)
+        if any(map(is_certain, obstacles)):
+            sys.exit(1)
     elif outcome.started:
         _suggest_next_steps(documents)
 
@@ -138,7 +143,7 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
     return Path(os.path.abspath(path))
 
 
-def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> Sequence[Document]:
+def _check_configuration(configs: Sequence[Path], root: Path, api: str, state: Path) -> Sequence[Document]:
     """Return the agent's files, unless they would make `kairos start` fail at every boot. Raises ConfigError."""
     Listening(Path(), api or None)
     places = [root / path.relative_to("/") for path in configs]
@@ -152,13 +157,17 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str) -> Seque
             f"to {lasting_directory()}/kairos.yaml, or name it with --config. For a new cluster, write that file on "
             "your laptop with: kairos init"
         )
-    checked = check_config(documents)
+    if _is_live(root) and has_run(state):  # the Kairos OS installs the service at each boot
+        checked = check_plugins(documents, agent_config(documents, load_plugins(), state))
+    else:
+        checked = check_config(documents)
     problems = checked.problems
     if problems.errors or (problems.missing and root == HERE):  # an image may have other plugins
         raise ConfigError("\n".join((*problems.errors, *problems.missing)))
     config, plugins = as_the_agent(checked.config, load_plugins())
     for warning in (*checked.warnings, *problems.missing):
-        _warn(warning)
+        if warning not in config.mistakes:  # they are among the obstacles
+            _warn(warning)
     network_block(config)
     finding = secrecy(public_documents(documents), config)
     if finding.verdict is Severity.WRONG:

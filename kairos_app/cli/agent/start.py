@@ -48,16 +48,15 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
     with watched(state):
         with permanent_objects():
             from kairos_app.install.deployed_files import repair_deployed_files
-            from kairos_app.install.network_files import with_applied
             from kairos_core.agent.state_files import prune_record
             from kairos_core.host.damaged_files import delete_old_ledgers
-            from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
+            from kairos_core.host.files import DEFAULT_DIRECTORIES
             from kairos_core.registry.registry import load_plugins
 
             places = paths or tuple(filter(Path.is_dir, DEFAULT_DIRECTORIES))
             repair_deployed_files(places, state)
             plugins = load_plugins()
-            config = read_config(lambda: with_applied(read_documents(paths), state), plugins)
+            config = _in_child_process(lambda: _agent_config(paths, plugins, state))
         prune_record(state)
         delete_old_ledgers(state / "ledger")
         run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
@@ -71,18 +70,30 @@ def _use_one_arena() -> None:
         mallopt(_M_ARENA_MAX, 1)
 
 
-def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, allow_missing: bool = False) -> Config:
-    """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
+def _agent_config(paths: Sequence[Path], plugins: PluginRegistry, state: Path) -> Config:
+    from kairos_app.install.agent_config import agent_config
+    from kairos_core.host.files import read_documents
 
-    Meanwhile this process imports the modules of a node. For `allow_missing`, see `parse_with_plugins`.
-    Raises ConfigError.
-    """
-    from kairos_sdk.host.fork_call import ForkCall
+    return agent_config(read_documents(paths), plugins, state)
+
+
+def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, allow_missing: bool = False) -> Config:
+    """Parse the files of a bridge. For `allow_missing`, see `parse_with_plugins`. Raises ConfigError."""
 
     def read() -> Config:
         from kairos_core.registry.configuration import parse_with_plugins
 
         return parse_with_plugins(documents(), plugins, allow_missing=allow_missing)
+
+    return _in_child_process(read)
+
+
+def _in_child_process(read: Callable[[], Config]) -> Config:
+    """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
+
+    Meanwhile this process imports the modules of a node.
+    """
+    from kairos_sdk.host.fork_call import ForkCall
 
     reading = ForkCall(read)
     import kairos_app.api.server

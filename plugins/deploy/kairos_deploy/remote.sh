@@ -578,7 +578,8 @@ install_staged() {
         echo "$target" >>"$STAGE/installing"
         cp -p "$file" "$target.new" && sync "$target.new" && mv "$target.new" "$target" || return
     done
-    installed_kairos install >/dev/null || return
+    # The command also fails if the agent runs, and the doctor has found a problem. `kairos deploy` reports that itself.
+    installed_kairos install >/dev/null || service_control status >/dev/null 2>&1 || return
     if $had_service; then service_control restart; fi
 }
 

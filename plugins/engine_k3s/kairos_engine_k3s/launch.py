@@ -182,6 +182,8 @@ class Launch:
             backdated=self.passwords if self.is_server else "",
             needs_home=True,  # as in k3s' own unit, so that S3 snapshots find /root/.aws
             mounts=self.mounts,
+            # A server copies its proxy into each Job for Helm. Source: k3s-io/helm-controller, `setProxyEnv`.
+            login_prefix="CONTAINERD_" if self.is_server else "",
         )
 
     @property
@@ -216,6 +218,7 @@ class Launch:
             guard=None,
             backdated="",
             mounts="",
+            login_prefix="",
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments

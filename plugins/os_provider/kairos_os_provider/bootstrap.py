@@ -15,6 +15,7 @@ from typing import Any
 
 import yaml
 
+from kairos_app.install.installer import installed_configs
 from kairos_core import ConfigError
 from kairos_core.host.files import write_whole
 from kairos_core.yaml.verbatim import as_go_reads, load_verbatim
@@ -85,7 +86,12 @@ def _start(directory: Path) -> str:
     warnings = [asyncio.run(run_stage("kairos-agent.bootstrap"))]
     if HOOK.exists():
         warnings.append(asyncio.run(run_logged(str(HOOK))))
-    report = run_kairos("install", f"--config={directory}")
+    try:
+        report = run_kairos("install", f"--config={directory}")
+    except ConfigError as error:
+        if str(directory) not in installed_configs():
+            raise
+        report = str(error)  # the service is installed, and the doctor has found a problem
     for older in set(paths.STATE.glob("config-*")) - {directory}:
         delete_tree(older)
     return "\n".join([*(f"Warning: {warning}" for warning in warnings if warning), report])
@@ -100,7 +106,7 @@ def run_kairos(*arguments: str) -> str:
     return (done.stderr + done.stdout).strip()
 
 
-def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
+def _blocks(config: str) -> dict[str, dict[str, Any]]:
     """Return the cloud-config sections that decide whether Kairos runs. A missing section is returned empty."""
     try:
         document = as_go_reads(load_verbatim(config)) or {}
@@ -108,8 +114,12 @@ def _blocks(config: str) -> dict[str, Mapping[str, Any]]:
         document = None  # the parser's message would quote the text, which holds secrets
     if not isinstance(document, dict):
         raise ConfigError(f"the cloud-config from kairos-agent is not a YAML mapping. {_VALIDATE}")
-    found = {name: document.get(name) for name in ("p2p", "kairos", "c3os", *_ENGINE_BLOCKS)}
-    return {name: _as_mapping(block) for name, block in found.items()}
+    blocks = {name: _as_mapping(document.get(name)) for name in ("p2p", "kairos", "c3os", *_ENGINE_BLOCKS)}
+    for key, value in document.items():
+        name, _, rest = str(key).partition(".")
+        if rest and name in blocks:
+            blocks[name][rest] = value
+    return blocks
 
 
 def _as_mapping(block: object) -> dict[str, Any]:
