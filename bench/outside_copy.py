@@ -197,9 +197,7 @@ async def measure(program: str, count: int, delay: float, together: asyncio.Barr
         steps.append(await bench.plain("restic: after the change", "backup", VOLUME))
         await together.wait()
         steps.append(await bench.back_up("Kairos: backup after the change", "data"))
-        # Kairos 0.4.0 would wait for hours. An order that deletes nothing starts its next run.
-        order = fleet.kairos("volume", "forget", "data", "--older-than", "1000h", "--yes")
-        copy, _ = await asyncio.gather(bench.copy("Kairos: copy after the change"), order)
+        copy = await bench.copy("Kairos: copy after the change")
         await together.wait()
         return [*steps, copy]
 

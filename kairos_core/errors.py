@@ -44,7 +44,7 @@ class TransportError(KairosError):
 
 
 class UnknownServiceError(TransportError):
-    """A peer has no service of the requested name: it lacks the plugin, or has an older version of it."""
+    """A peer has no service of the requested name: it lacks the plugin, or has a version without that service."""
 
 
 class StoreError(KairosError):

@@ -30,9 +30,9 @@ def test_another_machine_reads_the_same_details() -> None:
 
 
 @pytest.mark.parametrize("reported", [None, {}, "text", {"code": 7, "subject": [], "commands": "kairos doctor"}])
-def test_without_valid_details_the_defaults_and_the_last_command_count(reported: object) -> None:
+def test_without_valid_details_the_defaults_count(reported: object) -> None:
     details = read_details(reported, FINDING.remedy, code="usual", subject="shop/db")
-    assert details == {"code": "usual", "subject": "shop/db", "commands": ("kairos restore",)}
+    assert details == {"code": "usual", "subject": "shop/db", "commands": ()}
 
 
 def test_hostile_details_are_bounded_and_add_no_hidden_command() -> None:

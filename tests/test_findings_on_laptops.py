@@ -91,7 +91,7 @@ def shared_codes() -> set[str]:
 @cache
 def sources() -> dict[str, str]:
     paths = [*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py")]
-    return {str(path): path.read_text() for path in paths if path.name != "older_agents.py"}
+    return {str(path): path.read_text() for path in paths}
 
 
 def config_with(plugins):

@@ -18,12 +18,9 @@ TRICK = re.compile(
 )
 
 ALLOWED = {
-    "kairos_core/__init__.py": {"sys.meta_path"},
-    "kairos_core/deprecation.py": {"sys.modules"},
     "kairos_core/host/memory.py": {"gc.collect", "gc.disable", "gc.enable", "gc.freeze"},
     "kairos_core/host/partial_import.py": {"sys.modules"},
     "kairos_core/registry/providers.py": {"sys.modules"},
-    "kairos_core/testing/__init__.py": {"sys.meta_path", "sys.modules"},
     "plugins/net_vpn/kairos_net_vpn/host/socket_marks.py": {"sys.addaudithook"},
     "plugins/transport_tls/kairos_transport_tls/contexts.py": {"sys.unraisablehook"},
 }

@@ -162,7 +162,7 @@ def cluster_of(status: StatusDocument) -> Cluster | None:
     """Return the known cluster that an agent or bridge is in, given its status."""
     for cluster in known_clusters().values():
         with suppress(KairosError):  # another cluster's file is invalid
-            if cluster.network() == (status.get("network_hash"), status["network_id"]):
+            if cluster.network() == (status["network_hash"], status["network_id"]):
                 return cluster
     return None
 

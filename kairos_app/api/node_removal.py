@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Any
 
 from starlette.responses import Response
@@ -22,7 +22,7 @@ class RemovalShape:
     """The plan and the progress of a machine's removal. `state` is `present`, `removing` or `removed`.
 
     `node` is the Kubernetes Node to delete, if any. `refusal` is why the removal cannot start, and `message` is the
-    step in progress. `stays_in_network` is true for a machine whose older Kairos leaves only Kubernetes. `guests` lose
+    step in progress. `stays_in_network` is always false; the commands of 0.8.0 require the key. `guests` lose
     their access, and `set_aside` are the paths of old control plane data that is erased.
 
     `master_refusals` has the reason, or "", why a master cannot `leave` Kubernetes, become a worker (`demote`), or be
@@ -44,10 +44,10 @@ class RemovalShape:
     message: str
     guests: list[str]
     set_aside: list[str]
-    master_refusals: dict[str, str] = field(default_factory=dict, kw_only=True)
-    is_leaving: bool = field(default=False, kw_only=True)
-    other_etcd_members: int = field(default=0, kw_only=True)
-    has_ready_master: bool = field(default=True, kw_only=True)
+    master_refusals: dict[str, str]
+    is_leaving: bool
+    other_etcd_members: int
+    has_ready_master: bool
 
 
 @shape(title="Replacement")

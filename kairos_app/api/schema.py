@@ -46,9 +46,9 @@ class MachineShape:
     state: str
     silent_since: float | None
     has_voted: bool
-    lacks_pod_network: bool = field(default=False, kw_only=True)
+    lacks_pod_network: bool
     reach: dict[str, list[str]]
-    details: dict[str, str | int] = field(default_factory=dict, kw_only=True)
+    details: dict[str, str | int]
 
 
 @shape(title="FindingKind")
@@ -70,10 +70,10 @@ class FindingShape:
     verdict: str
     message: str
     remedy: str
-    code: str = field(default="", kw_only=True)
-    subject: str = field(default="", kw_only=True)
-    commands: list[str] = field(default_factory=list, kw_only=True)
-    kind: FindingKindShape | None = field(default=None, kw_only=True)
+    code: str
+    subject: str
+    commands: list[str]
+    kind: FindingKindShape | None
 
 
 @shape(title="Activity")
@@ -111,14 +111,14 @@ class StatusShape:
     quorum: int
     expected: int
     nat: str
-    network_hash: str = field(default="", kw_only=True)
-    facts: dict[str, str] = field(default_factory=dict, kw_only=True)
-    needed: int = field(default=0, kw_only=True)
-    findings: list[FindingShape] = field(default_factory=list, kw_only=True)
-    activities: list[ActivityShape] = field(default_factory=list, kw_only=True)
-    searching: str = field(default="", kw_only=True)
-    has_external_datastore: bool = field(default=False, kw_only=True)
-    is_engine_settled: bool = field(default=False, kw_only=True)
+    network_hash: str
+    facts: dict[str, str]
+    needed: int
+    findings: list[FindingShape]
+    activities: list[ActivityShape]
+    searching: str
+    has_external_datastore: bool
+    is_engine_settled: bool
 
 
 @shape(title="Entry")

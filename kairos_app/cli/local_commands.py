@@ -53,7 +53,7 @@ def _own_network(paths: Sequence[Path]) -> tuple[str, str] | None:
 
     agent = LocalAgent.find()
     status = agent.status if agent else None
-    if status and status["me"]["kind"] == "node" and "network_hash" in status:  # older agents do not report it
+    if status and status["me"]["kind"] == "node":
         return status["network_hash"], status["network_id"]
     try:
         summary = summarize_config(read_documents(paths or [Path(each) for each in installed_configs()]))

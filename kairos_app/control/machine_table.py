@@ -9,7 +9,7 @@ from kairos_app.health.peer_paths import PeerPath
 from kairos_app.health.summary import MachineState, machine_states
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.addresses import leases
-from kairos_core.cluster.masters import forgotten_masters, roles
+from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import NodeEntry, Report
 from kairos_core.health.connectivity import Connectivity
 from kairos_core.health.situation import Situation
@@ -40,9 +40,6 @@ class MachineTable:
         self._leases = node.leases.node_addresses()
         self._states = machine_states(situation)
         self._reaches = read_reaches(driver, situation.view)
-        decision = situation.decision
-        is_forgotten = decision is not None and forgotten_masters.are_forgotten(self._view, decision)
-        self._forgotten = forgotten_masters.unverified(self._view, decision) if decision and is_forgotten else []
 
     def rows(self) -> tuple[MachineStatus, ...]:
         """Return all machines, sorted by name."""
@@ -56,8 +53,6 @@ class MachineTable:
         member = self._members.get(peer)
         vote = view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())
-        # An older agent's own message advises a command that gives up its control plane.
-        message = forgotten_masters.FORGOTTEN if peer in self._forgotten else report.message
         address = report.address or leases.held_by(peer, self._leases)
         return MachineStatus(
             peer=peer,
@@ -69,7 +64,7 @@ class MachineTable:
             alive=peer in view.alive,
             engine=report.engine,
             lacks_pod_network=report.lacks_pod_network,
-            message=self._names.insert(message),
+            message=self._names.insert(report.message),
             os=node.os,
             arch=node.arch,
             version=node.version,

@@ -49,7 +49,7 @@ Key = tuple[str, str]
 
 
 def key_of(finding: Finding) -> Key:
-    """Return what identifies a problem while its message changes. An older plugin gives it no code."""
+    """Return what identifies a problem while its message changes. A plugin may give it no code."""
     return finding.code or finding.check, finding.subject
 
 

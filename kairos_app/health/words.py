@@ -27,8 +27,8 @@ class MachineWords(NamedTuple):
 
 
 def machine_words(machine: Mapping[str, Any]) -> MachineWords:
-    """Describe a machine of the API's status. An older agent reports no `state`."""
-    state = machine.get("state") or ((machine["engine"] or "waiting") if machine["alive"] else "silent")
+    """Describe a machine of the API's status."""
+    state = machine["state"]
     role = "bridge" if machine["kind"] == "operator" else machine["role"] or ""
     message = MESSAGES.get(state, str(machine["message"]) if machine["alive"] else "")
     return MachineWords(STATES.get(state, state), ROLES.get(role, role), message)

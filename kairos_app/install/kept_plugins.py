@@ -72,7 +72,7 @@ def _files(info: Path) -> Iterator[Path]:
     site = info.parent
     if recorded := PathDistribution(info).files:
         paths = [site / each for each in recorded if not each.is_absolute() and ".." not in each.parts]
-    else:  # archives up to 0.5.0 have one package for each plugin, and no RECORD
+    else:  # a plugin that was kept from an archive without RECORD files has one package
         paths = list((site / distribution_name(info.name).replace("-", "_")).rglob("*"))
     for path in (*paths, *info.rglob("*")):
         if path.is_file():

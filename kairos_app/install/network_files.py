@@ -3,7 +3,7 @@
 network             the network that those files in the state directory belong to; see `network_name`
 networks/<name>/    those files of a network that the machine was in before. They come back if it returns
 
-The files keep their paths and formats, because Kairos 0.2.0 and plugins read them too.
+The files keep their paths and formats, because plugins read them too.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def _read_applied(file: Path) -> bytes | None:
 def files_network(state: Path, configured: str) -> str:
     """Return the network that the files in the state directory belong to, given the network that is configured now.
 
-    Kairos 0.2.0 kept no record, but has left a marker for each network in which it ran.
+    A directory without the record still has a marker for each network in which the agent ran.
     """
     with suppress(OSError, ValueError):
         if (name := read_intact(state / _RECORD, is_lines).decode().strip()) and Path(name).name == name:

@@ -39,7 +39,7 @@ LIST_TIMEOUT = 120.0
 def prepare_running_tree() -> None:
     """Call `inherit_plugins` if this process runs from a tree that is being installed. Raises ServiceError.
 
-    The self-test does this, because it is the only part of a new version that Kairos up to 0.5.0 runs before it
+    The self-test does this, because it is the only part of a new version that the installed one runs before it
     switches. The installer has the lock on the versions.
     """
     tree = running_tree()

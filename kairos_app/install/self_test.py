@@ -58,7 +58,7 @@ def self_test() -> Iterator[str]:
 async def _version_problem(create: Callable[[], Engine]) -> str:
     """Return why an engine does not support the Kubernetes that it has set up here, or "".
 
-    An older Kairos runs this test before it switches to this one, and does not know that limit.
+    The installed Kairos runs this test before it switches to this one, and may not know that limit.
     """
     with suppress(KairosError, OSError):  # as without root, or if the engine needs settings
         engine = create()

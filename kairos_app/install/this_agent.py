@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import NoReturn
 
 from kairos_sdk.host.agent_proxy import restore_environment
-from kairos_sdk.host.oom_score import default_oom_score
 
 RESTART_SIGNAL = getattr(signal, "SIGUSR2", 0)  # Windows lacks it, and has no agent to restart
 """The signal on which an agent shuts down, and then runs its command line again in the same process."""
@@ -33,5 +32,4 @@ def run_command_again() -> NoReturn:
     """Replace this process with a new run of its command line."""
     signal.alarm(0)  # an alarm would survive, and kill the new program
     restore_environment()
-    with default_oom_score():  # an older version would pass the protection on to all its programs
-        os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - restarts this command
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])  # noqa: S606 - restarts this command

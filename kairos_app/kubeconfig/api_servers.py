@@ -43,9 +43,7 @@ def is_ready(view: View, server: ApiServer) -> bool:
 def needs_balancer(view: View, decision: Decision) -> bool:
     """Return True if the API needs a local load balancer: the cluster has or wants HA masters, but no elastic IP."""
     servers = ranked_servers(view, decision) if decision.masters else []
-    # Masters of older versions do not publish `node_ip`, but they share one endpoint.
-    is_shared = len(servers) > 1 and len({server.endpoint for server in servers}) == 1
-    return bool(servers) and not is_shared and not any(server.node_ip for server in servers)
+    return bool(servers) and not any(server.node_ip for server in servers)
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,7 +109,7 @@ def rewrite_kubeconfig(text: str, server: str, name: str, *, masters: Collection
 def rebuild_kubeconfig(text: str) -> str:
     """Build a kubeconfig from an agent's, with the same server and name. Raises EngineError.
 
-    The agent may be on another machine, or of a version that passes on whatever the master has written.
+    The agent may be on another machine, so its kubeconfig is not trusted.
     """
     with of_the_engine():
         config = parse(text)

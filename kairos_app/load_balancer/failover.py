@@ -45,7 +45,7 @@ fails over sooner, and may close working connections on a slow link."""
 
 EAGER = 60.0
 """Seconds after the loss of a master during which its connections are closed at each check. Once is not enough: k3s'
-own load balancer dials the dead master again, and older versions have no timeout."""
+own load balancer dials the dead master again, and some versions of k3s have no timeout."""
 
 RELAXED_INTERVAL = 10.0
 """Seconds between two closings of a lost master's connections, after the first EAGER seconds."""

@@ -16,7 +16,7 @@ left                 unix seconds, and `revoked` if it was: this machine has lef
 purging              empty: a purge has passed its checks and then failed, and the agent has not run since
 failed-plugins       the plugins and providers without which the agent last started, one on each line
 kairos-plugins/      a directory for each third-party plugin; see `state_files`
-created-files        only with --state: the other files that Kairos 0.4.0 and its plugins have created
+created-files        only with --state: further files that count as the agent's. It is no longer written
 
 `host.damaged_files` adds second copies of some files, and the damaged files that it has set aside.
 """
@@ -95,7 +95,7 @@ class StateDirectory:
     def _is_own_seed(self, seed: bytes) -> bool:
         """Return False for a damaged identity file.
 
-        Earlier versions took NUL bytes for a key. A machine that has its role or its address under such a key keeps it,
+        A stored key may consist of NUL bytes. A machine that has its role or its address under such a key keeps it,
         because a new one would cost the cluster its master. The status then asks the administrator to replace it.
         """
         if len(seed) != 32:

@@ -1,7 +1,7 @@
 """Tells the agent's files in a state directory from those of the user, and of the Kairos OS.
 
-The files of Kairos and its own plugins are known by their names, and other plugins have `plugin_directory`. Kairos
-0.4.0 listed the files of such plugins in `created-files`, which still counts.
+The files of Kairos and its own plugins are known by their names, and other plugins have `plugin_directory`. If the
+directory has a list `created-files`, the files in it count too.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _FILES = (
 """Patterns for the known files. Only those that end with a slash match a directory."""
 
 _DRAFT = re.compile(r"\.(.+)\.(new|[0-9a-f]{12}|[0-9a-z_]{8})")
-"""The temporary name of a file that is replaced atomically. Kairos 0.2.0 took the third form from `mkstemp`.
+"""The temporary name of a file that is replaced atomically. The third form is that of `mkstemp`.
 
 The third form also matches a file's second copy: see `host.damaged_files`."""
 
@@ -77,7 +77,7 @@ def plugin_directory(root: Path, name: str) -> Path:
     The plugin creates it, with its parents. Kairos deletes it in a purge, and when the machine leaves its network.
     """
     if name in SHARED_STATE_DIRECTORIES or f"{name}/" in STATE_FILES:
-        return root / name  # where released versions have put it
+        return root / name  # a known directory stays where it is
     return root / _PLUGINS / name
 
 

@@ -188,7 +188,7 @@ class ViewBuilder:
     def _count_votes(self, history: frozenset[str]) -> None:
         """Separate the votes for generations that replace this node's cluster from those that replace only others.
 
-        The votes for one number count together, because new nodes and older versions cannot say what it replaces.
+        The votes for one number count together, because new nodes and some stored votes do not say what it replaces.
         """
         votes = dict(self._rows[buckets.GENERATIONS].values())
         replaced: dict[int, set[str]] = {}
@@ -344,7 +344,7 @@ def _read_generation(entry: Entry, election: str) -> Row | None:
     match details:
         case {"replaces": clusters}:
             replaced = decode_cluster_ids(clusters)
-        case {"gives_up": str(cluster_id)} if cluster_id:  # the request of a version up to 0.4.0
+        case {"gives_up": str(cluster_id)} if cluster_id:  # a form that only stored votes have
             replaced = (cluster_id,)
     return entry.author, (int.from_bytes(rank), replaced)
 
@@ -363,11 +363,10 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     wish = content.get("wish")
     seal_key = content.get("seal_key")
     addresses = tuple(str(text)[:128] for text in (content.get("addresses") or ())[:8])
-    reads = tuple(str(name)[:64] for name in (content.get("reads") or ())[:16])
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
         return None
     role = Role(wish) if wish else None
-    node = NodeEntry(entry.author, wish=role, seal_key=seal_key, reads=reads, addresses=addresses, **texts)
+    node = NodeEntry(entry.author, wish=role, seal_key=seal_key, addresses=addresses, **texts)
     return entry.author, node
 
 

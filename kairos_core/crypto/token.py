@@ -47,7 +47,7 @@ _YAML_OF_TOKEN = re.compile(r"^otp:\s*$", re.MULTILINE)
 _INVISIBLE = dict.fromkeys(map(ord, "\u00ad\u200b\u200c\u200d\u200e\u200f\u2060\ufeff"))
 
 VERSION_WITH_SECRETS = 2
-"""The version of a token with `secrets` or `approve`. Older releases reject it instead of forming a second cluster."""
+"""The version of a token with `secrets` or `approve`."""
 
 _SECRETS = re.compile(r"[0-9a-f]{64}( [0-9a-f]{64})*")
 
@@ -76,9 +76,9 @@ class OtpPair:
 class Terms:
     """The `kairos` section of a token. `quorum` is the number of votes needed to elect a cluster's first master.
 
-    `nodes` is the expected number of nodes; the checksum omits it, for compatibility with older versions. `operator` is
-    the public key that signs orders; for the same reason it has a separate checksum. `secrets` are the secret versions
-    that were current when the token was renewed. With `approve`, the token only allows a machine to request enrollment.
+    `nodes` is the expected number of nodes; the checksum omits it. `operator` is the public key that signs orders; it
+    has a separate checksum. `secrets` are the secret versions that were current when the token was renewed. With
+    `approve`, the token only allows a machine to request enrollment.
     """
 
     version: int = 1

@@ -6,7 +6,7 @@ expires after a day. So members publish the originals of offline authors, unchan
 of a day, and then others take over.
 
 The candidates for an original are the members that follow its position on the ring of tags. A candidate may fail to
-republish (a bridge, an older version, a malicious member), so each round without a republisher adds more candidates.
+republish (a bridge, a malicious member), so each round without a republisher adds more candidates.
 """
 
 from __future__ import annotations

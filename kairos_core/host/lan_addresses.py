@@ -123,7 +123,7 @@ def attachment_of(host: str) -> Attachment:
 def lan_attachment_of(host: str) -> Attachment:
     """Return the interface and node IP for a LAN address of this machine. Empty for others, such as an elastic IP.
 
-    Older versions chose the interface by its name alone, and a node keeps that address.
+    A node keeps its saved address, so an interface also counts if only its name is that of a LAN.
     """
     usual = {address.host for address in lan_addresses()}
     for each in interface_addresses():

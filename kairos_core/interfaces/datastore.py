@@ -17,7 +17,7 @@ EXTERNAL = "external"
 """The kind of a snapshot without objects."""
 
 _WITH_COMMIT = re.compile(r"(v\d\S*\+(\w+?)\d+) \(\S*\)")
-"""How Kairos 0.4.0 and earlier recorded a version that names its engine: `v1.33.4+k3s1 (8dac81b2)`."""
+"""A version with its commit, as the description of a stored backup may have it: `v1.33.4+k3s1 (8dac81b2)`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -2,7 +2,7 @@
 
 Users and API clients may write any number of values, while nodes need only a few entries to form or join a cluster. So
 values and republished entries may fill the ledger up to its limits, and all other entries have a reserve above them.
-This node stops setting values well below the limits, to leave room for older nodes that have no reserve.
+This node stops setting values well below the limits, because other nodes may be setting values at the same time.
 """
 
 from __future__ import annotations

@@ -4,10 +4,7 @@
     carried/<id>.1/<peer id>      the first half of an original that does not fit, named by its id in hexadecimal
     carried/<id>.2/<peer id>      the rest of it
 
-Older versions treat it as a plugin's bucket: they verify each entry's author, forward it and otherwise ignore it.
-
-A list of masters is written as `[original]`. Versions up to 0.7.0 skip that, but would drop the rest of the batch at a
-plain original of a bucket that they do not archive.
+In a batch, a list of masters is written as `[original]`.
 """
 
 from __future__ import annotations

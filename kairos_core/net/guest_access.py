@@ -105,7 +105,7 @@ def read_guests(entry: Mapping[str, Any]) -> dict[Any, Any]:
 def write_guests(guests: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
     """Return the fields of a `vpn-peers` ledger entry that lists the given WireGuard clients (guests).
 
-    Restricted guests have their own field. Versions that cannot enforce rules do not read it, and so do not serve them.
+    Restricted guests have their own field. A reader that knows nothing of their rules does not serve them.
     """
     restricted = {name: guest for name, guest in guests.items() if "allow" in guest}
     others = {name: guest for name, guest in guests.items() if name not in restricted}

@@ -40,12 +40,12 @@ class JoinTokens:
         """Return the newest of the join tokens with which a master can join the cluster."""
         return newest(self.of_masters, me, decision.init) if decision else None
 
-    def text(self, name: str, share: Share, engine: EngineStatus, me: PeerId, masters: set[PeerId]) -> str | None:
+    def text(self, name: str, share: Share, engine: EngineStatus, me: PeerId) -> str | None:
         """Return the text of a secret that this master shares; None while there is none."""
         others = [token for peer, token in self.of_masters.items() if peer != me]
         joins = engine.join_token
         own = own_token(joins, self.of_masters.get(me), others).encode() if joins else ""
-        return text_to_share(name, share, engine, masters, own)
+        return text_to_share(name, share, engine, own)
 
 
 def _of_worker(vault: SealedSecrets, cluster_id: str, masters: Sequence[PeerId]) -> str | None:

@@ -48,7 +48,7 @@ def is_too_old(version: str, requirement: Requirement) -> bool:
 
 
 def is_met(requirement: Requirement, version: str) -> bool:
-    """Upper bounds on Kairos and its plugins do not count: those for 0.1 declare `kairos-core<0.2`, but still work."""
+    """Upper bounds on Kairos and its plugins do not count: a plugin usually works with a later release too."""
     if requirement.name.startswith("kairos-"):
         return not is_too_old(version, requirement)
     return requirement.specifier.contains(version, prereleases=True)

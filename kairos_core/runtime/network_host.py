@@ -215,7 +215,7 @@ class NodeNetworkHost(NetworkHost):
         """Request a VPN address in the ledger. Return False if this node has already requested that address."""
         if address in self._claimed(pool, guest):
             return False
-        # Older versions compare only weights. This keeps them from giving a node's address to a bridge.
+        # A bridge's claim also weighs less than a node's.
         claim = addresses.Claim(address, self._driver.me, 0, -1 if self._leases.is_bridge else 0, guest)
         if address in self._leases.abandoned(pool):
             self._leases.outweigh(claim, (each for each in self._leases.claims() if each.address == address))

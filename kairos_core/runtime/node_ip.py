@@ -108,7 +108,7 @@ class NodeAddress:
     def _reported(self) -> str:
         """Return the node IP from this node's last status report in the ledger, or "" if a peer now has that IP.
 
-        This is needed because older agents did not save the node IP in a file.
+        A state directory may lack the file with the node IP.
         """
         report = self._driver.get(REPORTS, str(self._driver.me))
         content = report.content if report is not None and isinstance(report.content, dict) else {}

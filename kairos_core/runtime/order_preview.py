@@ -120,7 +120,7 @@ class OrderPreview:
                     claims.append(Decision.decode(entry.content))
         latest = max(claims, key=lambda claim: claim.generation, default=None)
         ours = self._reconciler.actions.decision
-        # Older versions omit `continues`. Confirming their claim would make the restored data look outdated.
+        # A node's saved decision may lack `continues`. Confirming it would make the restored data look outdated.
         return ours if ours is not None and latest == replace(ours, continues=None) else latest
 
     def _described(self, view: View, order: SignedGeneration) -> dict[str, Any]:

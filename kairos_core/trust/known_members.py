@@ -43,9 +43,9 @@ class KnownMember:
     is_bridge: bool = False
     is_alive: bool = False
     is_new: bool = False  # no rotation or admission has named it yet
-    can_follow: bool = True  # as far as is known, its version supports rotation and it trusts this operator key
+    can_follow: bool = True  # as far as is known, it trusts this operator key
     has_secret: bool = False
-    network_id: str = field(default="", kw_only=True)  # its cluster; empty if only older versions have seen it
+    network_id: str = field(default="", kw_only=True)  # its cluster; empty if the stored list does not say
 
 
 class KnownMembers:
@@ -167,7 +167,7 @@ def _encode(
     return {
         "eras": list(eras),
         "machines": [[peer.public_key, name] for peer, name in names],
-        "network_ids": [network_ids.get(peer, "") for peer, _ in names],  # older versions reject longer rows
+        "network_ids": [network_ids.get(peer, "") for peer, _ in names],
     }
 
 

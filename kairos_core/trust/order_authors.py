@@ -1,11 +1,10 @@
 """Adds an author and a time to signed orders, and describes new orders for the agent's log. No I/O.
 
-The command puts `author: [user@host, unix seconds]` into the order's body, where older versions ignore it. Anyone with
-the operator key can write any name and time, so both are a claim, and hostile text.
+The command puts `author: [user@host, unix seconds]` into the order's body. Anyone with the operator key can write any
+name and time, so both are a claim, and hostile text.
 
-An empty body withdraws an order, and must stay empty for older versions. Their rebuild also refuses a guest whose
-approval has an unknown field. The author of both travels in a second order of the kind AUTHOR, with the same serial,
-which expires.
+An empty body withdraws an order, and a guest's approval has only the guest's fields. The author of both travels in a
+second order of the kind AUTHOR, with the same serial, which expires.
 """
 
 from __future__ import annotations
@@ -50,7 +49,7 @@ class Author:
 
 
 def can_name_author(order: Order) -> bool:
-    """Return True if older versions ignore an author in the order's body. Otherwise use `separate_author`."""
+    """Return True if the order's body can hold an author. Otherwise use `separate_author`."""
     return bool(order.body) and order.kind != _GUEST
 
 
@@ -66,7 +65,7 @@ def separate_author(order: Order, author: Author) -> Order:
 
 
 def author_of(order: Order, book: OrderBook) -> Author | None:
-    """Return the author that an order claims; None if it names none, as those of Kairos 0.6.0 and earlier."""
+    """Return the author that an order claims, or None if it names none."""
     body = order.body
     named = book.get(AUTHOR, f"{order.kind}/{order.subject}")
     if not can_name_author(order) and named and named.serial == order.serial:

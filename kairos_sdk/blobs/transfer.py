@@ -6,7 +6,7 @@
 "missing" has `received` too if the peer's own download is interrupted.
 
 With a `nonce` in the request, {"state": "complete", "proof": SHA-256(nonce | the bytes)} takes the place of the bytes.
-Version 0.3.0 ignores the nonce, and so does any peer for more than MAX_PROVEN bytes.
+A peer ignores the nonce for more than MAX_PROVEN bytes.
 """
 
 from __future__ import annotations

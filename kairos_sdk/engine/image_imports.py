@@ -39,7 +39,7 @@ def put_copy(archive: Path, path: Path) -> Path:
     draft = draft_path(path)
     replaced = _copies(path)
     copy = _with_digest(path, file_digest(draft)[:_DIGEST_LENGTH]) if replaced else path
-    # Kairos 0.7.0 left exact times. Such an archive would bring back its build of an image at each start.
+    # A stored archive may have an exact time. It would then bring back its build of an image at each start.
     for other in sorted(path.parent.glob("kairos-*")):
         _set_whole_seconds(other, like=other)
     _set_whole_seconds(draft, like=archive)

@@ -4,8 +4,8 @@ The kubelet subtracts the reserve from the node's allocatable memory, and limits
 An eviction threshold would not do: the kubelet checks it every ten seconds, and not at all once the machine thrashes.
 
 A reserve lowers what pods may request, so a node gets it unasked only if Kubernetes is installed with it. A marker
-among the service's files records that. An older Kairos removes the marker together with the flag, so upgrading again
-changes nothing either. A node that joins follows the masters, so that it has room for the pods of an equal machine.
+among the service's files records that. A node that joins follows the masters, so that it has room for the pods of an
+equal machine.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _TURN_ON = "echo 'memory_reserve: {enabled: true}' > reserve.yaml && kairos appl
 
 
 class ReserveSettings(Settings):
-    """The section `memory_reserve`, which all engines read. Older versions ignore an unknown section, but no key."""
+    """The section `memory_reserve`, which all engines read."""
 
     enabled: bool | None = setting(
         default=None, description="keep memory back from pods; default: in clusters that were created with a reserve"

@@ -44,7 +44,7 @@ class Summary:
     """What the last complete run of `kairos fetch` has gathered. `version` is that of the engine.
 
     `cluster` identifies the cluster's file that was read, with the version that it pinned. It is "" if there was no
-    file, and None if Kairos 0.7.0 has written the directory.
+    file, and None if the stored summary does not say.
     """
 
     engine: str

@@ -78,7 +78,7 @@ class _Paths(NamedTuple):
 class BootService:
     """The service `name`, which loads one table at each boot while the file `marker` exists.
 
-    The marker is in the agent's state directory. Older versions delete it too when they remove the table.
+    The marker is in the agent's state directory.
     """
 
     def __init__(self, name: str, root: Path = Path("/")) -> None:

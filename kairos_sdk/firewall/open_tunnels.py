@@ -1,8 +1,8 @@
 """Finds the tunnel ports that the firewall must leave open for a pod network that the user has installed.
 
 Some VXLAN devices name the interface that carries them. Other tunnels usually connect the nodes' internal IPs, which
-are in the VPN, but the kernel cannot confirm that. Kairos 0.5.0 closed none of these ports, so the ones that are in use
-at the upgrade stay open until the user closes them.
+are in the VPN, but the kernel cannot confirm that. If a machine's firewall has never closed these ports, those that
+are in use stay open until the user closes them.
 """
 
 from __future__ import annotations

@@ -96,7 +96,7 @@ def _verdict(ruleset: Ruleset, ufw: str, packet: Packet) -> Severity:
 
 
 def _public_mdns(ruleset: Ruleset, ufw: str, lan: Sequence[LanAddress]) -> Finding | None:
-    """Return a note if a firewall has a rule that opens mDNS' port to the internet, as Kairos 0.6.0 suggested."""
+    """Return a note if a firewall has a rule that opens mDNS' port to the internet."""
     for address in (each for each in lan if ip_address(each.host).is_global):
         stranger = _STRANGERS[ip_address(address.host).version]
         query = Packet("udp", 5353, address.interface, stranger, destination=address.host)

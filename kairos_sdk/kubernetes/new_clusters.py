@@ -1,6 +1,6 @@
 """Turns a feature on in a new cluster, and leaves it off in one that was only upgraded.
 
-The cluster itself records that, not the configuration file: an older agent refuses a setting that it does not know.
+The cluster itself records that, not the configuration file.
 """
 
 from __future__ import annotations

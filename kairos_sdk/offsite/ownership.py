@@ -7,8 +7,7 @@ same token, `kairos_sdk.offsite_owner` gives it another NETWORK.
     cluster-UID_NETWORK/            the directory of each further network
     cluster-NAME/networks/NETWORK   an empty file that marks the owner
 
-The first directory has no suffix, because masters with Kairos 0.4.0 write there too. A mark is not authenticated:
-whoever can forge one can also delete the copy.
+A mark is not authenticated: whoever can forge one can also delete the copy.
 """
 
 from __future__ import annotations
@@ -74,7 +73,7 @@ async def _claim_first(store: Store, cluster_uid: str, network: str, key: IndexK
 
 
 async def _unmarked_owner(store: Store, cluster_uid: str, key: IndexKey) -> str | None:
-    """Return the network of the newest backup. Kairos 0.4.0 wrote no marks."""
+    """Return the network of the newest backup, which owns a directory that has no mark."""
     return next((each.network for each in await read_cluster_backups(store, cluster_uid, key)), None)
 
 

@@ -46,7 +46,7 @@ _DATABASES = ("mysql", "postgres", "postgresql", "sqlite")
 
 _DATABASE_OPTION = re.compile(r"(search_path|host|port|dbname|mode|cache|_journal|_busy_timeout)=[\w./,-]*", re.ASCII)
 _CREDENTIAL_OPTION = re.compile(r"(?<=[?&])\w*(pass|secret|token|ssl|tls)\w*=[^&]*&?", re.IGNORECASE)
-"""Left out without a mark, as version 0.3.0 does: the masters compare the results."""
+"""Left out without a mark, in every version: the masters compare the results."""
 
 
 def harmless_part(name: str, value: Any) -> Any:

@@ -60,7 +60,7 @@ class TransferWatch:
     def describe(self) -> str:
         """Return the text of `TransferMeter`, or "" while no transfer is known."""
         if time.monotonic() - self._read_at >= REFRESH:
-            with suppress(KairosError):  # the line is busy, or an agent is too old
+            with suppress(KairosError):  # the line is busy
                 self._update(TransferState.from_json(self._read()))
             self._read_at = time.monotonic()
         return self._text

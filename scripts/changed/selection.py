@@ -27,7 +27,6 @@ CHECKS = (
     "tests/test_plugin_how_to.py",
     "tests/test_plugin_names.py",
     "tests/test_reference_docs.py",
-    "tests/test_released_names.py",
     "tests/test_remedies.py",
     "tests/test_secrets.py",
     "tests/test_yaml_loading.py",

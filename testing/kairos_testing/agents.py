@@ -236,7 +236,7 @@ def _describe(agent: Observed, status: Status | None) -> str:
         f"  {agent.name}: {status['phase']}, sees {known}, role {me['role'] or '-'}, "
         f"address {me['address'] or '-'}, engine {me['engine'] or '-'}: {me['message']}"
     )
-    judged = status.get("verdict") or {"verdict": ""}  # older agents report no summary
+    judged = status["verdict"]
     verdict = [judged["message"]] if judged["verdict"] == "wrong" else []
     return "\n    warning: ".join([line, *verdict, *status["warnings"]])
 

@@ -1,7 +1,7 @@
 """The status is typed three times: in the agent, for the API's schema, and for clients. All three must agree."""
 
 import dataclasses
-from typing import Any, NotRequired, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 import pytest
 
@@ -37,7 +37,7 @@ def test_clients_expect_the_types_of_the_schema(model: Any, shape: Any, document
     assert sent == {name: comparable(each) for name, each in get_type_hints(document).items()}
 
 
-def test_clients_require_no_field_that_the_schema_calls_optional(model: Any, shape: Any, document: Any) -> None:
-    optional = {each.name for each in dataclasses.fields(shape) if each.kw_only}  # added after the first release
-    hints = get_type_hints(document, include_extras=True)
-    assert optional == {name for name, each in hints.items() if get_origin(each) is NotRequired}
+def test_the_schema_calls_no_field_optional_because_clients_require_all(model: Any, shape: Any, document: Any) -> None:
+    defaults = {(each.default, each.default_factory) for each in dataclasses.fields(shape)}
+    assert defaults == {(dataclasses.MISSING, dataclasses.MISSING)}
+    assert not document.__optional_keys__

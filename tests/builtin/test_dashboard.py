@@ -15,6 +15,7 @@ from kairos_app.builtin.dashboard.overview import overview
 from kairos_app.cli.diagnosis.status_text import format_machines
 from kairos_app.health.summary import MachineState
 from kairos_core import Finding, Role, Severity
+from kairos_core.model import Command, Remedy
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode
@@ -44,11 +45,6 @@ def test_every_dashboard_file_refers_only_to_existing_local_files(agent: ServedN
         assert not re.search(r"<script>|<style>| style=| on[a-z]+=", text), "the policy refuses inline code"
     answer = agent.ask("GET", "/" if file.name == "index.html" else f"/{file.name}")
     assert answer.body == file.read_bytes()
-
-
-@pytest.mark.parametrize("path", ["/sky.js", "/words.js", "/hero.js", "/sheet.js"])
-def test_renamed_dashboard_scripts_are_still_served_at_their_old_paths(agent: ServedNode, path: str) -> None:
-    assert agent.ask("GET", path).status == 200
 
 
 def test_a_link_on_another_site_can_open_only_the_dashboard(agent: ServedNode) -> None:
@@ -82,19 +78,22 @@ def test_the_dashboard_and_the_command_line_use_the_same_words(state: MachineSta
     assert (shown["role"], shown["state"]) == (role.value, state.value), "JSON keeps its values"
 
 
+RESTORE = Remedy("restart it; if it is permanently lost: ", Command("kairos restore"))
+
+
 @pytest.mark.parametrize(
     ("states", "remedy", "check", "offered"),
     [
         (["ready"], "", "network", {"backup", "upgrade"}),
         (["starting"], "", "network", set()),
-        (["silent"], "restart it; if it is permanently lost: kairos restore", "network", {"restore"}),
+        (["silent"], RESTORE, "network", {"restore"}),
         (
             ["silent", "ready"],
-            "restart it; if it is permanently lost: kairos restore",
+            RESTORE,
             "network",
             {"backup", "upgrade"},
         ),
-        (["unknown"], "restart it; if it is permanently lost: kairos restore", "cable", set()),
+        (["unknown"], RESTORE, "cable", set()),
     ],
     ids=["healthy", "starting", "master lost", "another master serves", "this machine is cut off"],
 )

@@ -42,7 +42,10 @@ def test_the_dashboard_headline_is_the_first_part_of_the_health_summary(
 
 def test_the_dashboard_lists_errors_first_without_repeating_a_suggested_fix() -> None:
     full = Finding("disk", Severity.WRONG, "the disk is full", "make room")
-    note, clock = Finding("n", Severity.NOTE, "slow"), Finding("clock", Severity.WRONG, "late", "on b: kairos doctor")
+    note, clock = (
+        Finding("n", Severity.NOTE, "slow"),
+        Finding("clock", Severity.WRONG, "late", Remedy("on b: ", Command("kairos doctor"))),
+    )
     steps = judged(full.message, full.remedy, note, full, clock)["todo"]
     assert [(each["message"], each["advice"], each["command"]) for each in steps] == [
         ("", "make room", ""),

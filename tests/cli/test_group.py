@@ -9,7 +9,6 @@ import sys
 from importlib import import_module
 from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from pathlib import Path
-from textwrap import dedent
 from typing import Any
 
 import click
@@ -253,12 +252,6 @@ def test_help_does_not_import_a_plugin_that_declares_its_commands(install: Any) 
     assert re.search(r"  look +Look up\.(\n.*)*\n  scan +Scan the sky\.", result.output)
     assert "Not ours" not in result.output
     assert "acme_scan" not in sys.modules
-    assert run("scan").output == "scanned\n"
-
-
-def test_an_older_plugin_that_lists_its_commands_in_a_constant_still_works(install: Any) -> None:
-    install("acme-scan", 'COMMANDS = {"scan": "Scan the sky."}\n' + dedent(COMMAND.format(name="scan")))
-    assert re.search(r"  scan +Scan the sky\.", run("help", "--all").output)
     assert run("scan").output == "scanned\n"
 
 

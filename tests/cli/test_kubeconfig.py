@@ -153,7 +153,7 @@ def test_a_merge_hides_no_entry_of_another_file_that_kubectl_reads(
     assert get(agent, "--merge", "--context", "edge").exit_code == 0
 
 
-def test_what_an_older_agent_passes_on_from_the_master_is_dropped(agent: ServedNode, tmp_path: Path) -> None:
+def test_what_an_agent_passes_on_from_the_master_is_dropped(agent: ServedNode, tmp_path: Path) -> None:
     text = KUBECONFIG + "    exec: {command: /bin/true}\n    tokenFile: operator.key\n- {name: me, user: {token: x}}\n"
     agent.control.config = agent.control.direct_config = text
     assert get(agent).stdout == get(agent, "--direct").stdout == KUBECONFIG

@@ -57,8 +57,6 @@ def test_an_ha_cluster_needs_a_load_balancer_once_its_first_master_is_up() -> No
 def test_a_cluster_with_an_elastic_ip_needs_no_load_balancer() -> None:
     state = view(elastic=ELASTIC)
     assert not needs_balancer(replace(state, servers=state.servers[2:3]), DECISION)
-    of_older_masters = tuple(replace(server, node_ip="") for server in state.servers)
-    assert not needs_balancer(replace(state, servers=of_older_masters), DECISION)
 
 
 def test_the_elastic_ip_is_never_listed_among_the_dead_api_servers() -> None:

@@ -18,7 +18,7 @@ def view_of(*users, ready=(FIRST, SECOND)):
     return View(WORKER, nodes=NODES, alive=frozenset(NODES), reports=reports, database_users=frozenset(users))
 
 
-def test_one_ready_master_is_enough_because_older_ones_may_not_report_it():
+def test_one_ready_master_is_enough():
     assert is_external(view_of(SECOND), DECISION)
     assert not is_external(view_of(), DECISION)
 

@@ -1,4 +1,4 @@
-"""Signed generations of several clusters in one network. An order without `replaces` is as version 0.4.0 signs it."""
+"""Signed generations of several clusters in one network. A stored order may lack `replaces`."""
 
 from contextlib import suppress
 from dataclasses import replace

@@ -133,10 +133,10 @@ def test_a_leaving_node_is_not_promoted_to_master() -> None:
     last = actions_for(state, running(B, leaving=Leaving.ORDERLY, is_dismissed=True))
     assert last.phase == "left"
     assert published(last, "departures") == {}, "its request stands until its other entries are gone"
-    older = {**state.reports, B: Report(role="none", phase="leaving")}  # versions that withdraw it before
+    withdrawn = {**state.reports, B: Report(role="none", phase="leaving")}  # the report outlasts the request
     small = {peer: state.nodes[peer] for peer in (A, B, C)}
     assigned_before = {"assignments": {(ID, A): (C,)}, "epochs": {(ID, A): 1}, "expelled": {(ID, A): (B,)}}
-    without = replace(state, me=A, nodes=small, departures={}, farewells={}, reports=older, **assigned_before)
+    without = replace(state, me=A, nodes=small, departures={}, farewells={}, reports=withdrawn, **assigned_before)
     assert published(actions_for(without, running(A)), "assignments")[f"{ID}/{A}"]["ha"] == [C.public_key]
 
 
@@ -255,7 +255,7 @@ def test_a_master_begins_to_leave_only_when_etcd_can_do_without_it(role: Role) -
 
 
 @pytest.mark.parametrize("overrides", [{A: Role.NONE}, {}])
-def test_the_only_master_withdraws_a_request_to_leave_that_an_older_version_has_published(overrides) -> None:
+def test_the_only_master_withdraws_a_request_to_leave_that_it_has_published(overrides) -> None:
     actions = actions_for(view(A, departures={(ID, A): Departure("a")}, overrides=overrides), running(A, ONE))
     assert (actions.role, actions.phase) == (Role.MASTER, "ready")
     assert published(actions, "departures") == {f"{ID}/{A}": None}

@@ -192,7 +192,7 @@ def test_only_votes_that_replace_this_cluster_end_it() -> None:
         return view.generation, view.ahead
 
     assert after({"replaces": ["net-1", "net-2"]}, {"replaces": []}) == (3, 0)
-    assert after(None, None) == (3, 0), "older versions do not say what they replace"
+    assert after(None, None) == (3, 0), "stored votes may not say what they replace"
     assert after({"replaces": ["other"]}, None) == after({"gives_up": "other"}, None) == (1, 3)
     assert after({"replaces": []}, {"replaces": []}) == (1, 3), "a site has given up its first election"
     assert after({"replaces": ["other"]}) == (1, 0)

@@ -29,7 +29,7 @@ def start(root: Path) -> None:
     subprocess.run(["sh", "-c", '. "$0"; start', root / "etc/init.d/example"], check=True)
 
 
-async def test_openrc_loads_the_rules_at_boot_unless_an_older_version_has_deleted_the_marker(root: Path) -> None:
+async def test_openrc_loads_the_rules_at_boot_unless_the_marker_is_deleted(root: Path) -> None:
     await BootService("example", root).save(RULES, root / "my marker")
     assert (root / "etc/runlevels/boot/example").readlink() == Path("/etc/init.d/example")
     start(root)

@@ -115,11 +115,8 @@ def test_the_probes_keep_every_nat_mapping_open(size: int, suspects: list[Member
     assert not suspects
 
 
-def test_nobody_is_suspected_among_metered_nodes_other_nodes_and_older_versions(suspects: list[MemberState]) -> None:
+def test_nobody_is_suspected_among_metered_nodes_and_others(suspects: list[MemberState]) -> None:
     swarm = settle(Swarm(1, 6, latency=(0.02, 0.15)), [0, 1])
-    for node in swarm.nodes[4:]:  # an older version does not read the field
-        for member in node.gossip.membership.members.values():
-            member.is_metered = False
     swarm.nodes[1].skew = 47.0
     swarm.run(200, step=1.0)
     assert not suspects

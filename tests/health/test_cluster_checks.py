@@ -216,6 +216,6 @@ def test_the_summary_has_the_code_and_the_commands_of_the_problem_that_it_repeat
     assert (summary.check, summary.code, summary.commands) == ("network", "clock-skew", ("timedatectl set-ntp true",))
 
 
-@pytest.mark.parametrize("report", [Report(message="reworded", needed=5), Report(message="1 of 5 nodes are here; …")])
-def test_a_bridge_learns_from_new_and_old_nodes_how_many_are_needed(report: Report) -> None:
+def test_a_bridge_learns_from_the_nodes_how_many_are_needed() -> None:
+    report = Report(message="reworded", needed=5)
     assert largest_needed_to_start(replace(VIEW, reports={A: report}), HEALTHY.spec.rules) == 5

@@ -27,7 +27,7 @@ def test_each_router_gets_one_command(path):
     ]
 
 
-def test_vlans_laptops_other_clusters_and_older_agents_are_no_sites():
+def test_vlans_laptops_other_clusters_and_machines_without_a_router_are_no_sites():
     assert commands(HOME, SHOP, path=DIRECT) == []
     assert commands(replace(HOME, role=None), SHOP, TILL) == []
     assert commands(HOME, replace(SHOP, role=None)) == []

@@ -261,7 +261,7 @@ MASTERS = ("assignments", f"kairos-1/{ALICE.peer_id}")
 
 
 @pytest.mark.parametrize("is_deletion_first", [False, True])
-def test_a_list_of_masters_outlives_its_deletion_by_an_older_version(is_deletion_first: bool) -> None:
+def test_a_list_of_masters_outlives_its_deletion(is_deletion_first: bool) -> None:
     listed = wrote(Ledger(NETWORK), {"epoch": 1}, NOW, place=MASTERS).raw
     deletion = sign_entry(replace(draft(ALICE.peer_id, *MASTERS, None), hlc=stamp(NOW + 1)), ALICE, NETWORK).raw
     ledger = Ledger(NETWORK)

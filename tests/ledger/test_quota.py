@@ -106,7 +106,7 @@ def test_a_node_refuses_new_values_before_the_ledger_is_full() -> None:
     ledger = filled(0.64)
     with pytest.raises(ValueError, match=r"the whole ledger: 1\.3 of 1\.2 MiB.*kairos ledger delete values KEY"):
         write(ledger, "values", "mine", 1)
-    assert take(ledger, value(BOB, "his", LARGE)), "an older version may set more, and all go on to agree with it"
+    assert take(ledger, value(BOB, "his", LARGE)), "another node may set more, and all go on to agree with it"
     write(ledger, "roles", str(BOB.peer_id), {"role": "worker"})
     for number in range(8):
         write(ledger, "values", f"large {number}", None)

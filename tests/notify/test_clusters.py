@@ -396,7 +396,7 @@ async def one_sender(lab):
     await world.laptop.power_on()
     await asyncio.sleep(10)
 
-    # Like an agent of 0.3.0, this one refuses the plugin's requests.
+    # This agent refuses the plugin's requests.
     old = await membership.new_host(world)
     await membership.install(world, old)
     file = old.machine.path(CONFIG)
@@ -421,5 +421,5 @@ async def one_sender(lab):
 
 
 @pytest.mark.thorough
-def test_one_machine_beats_without_writes_and_sends_for_workers_that_are_older_or_were_added_later(runner):
+def test_one_machine_beats_without_writes_and_sends_for_workers_that_lack_the_plugin_or_were_added_later(runner):
     runner.run(one_sender)

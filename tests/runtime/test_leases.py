@@ -108,7 +108,7 @@ def site(world, tmp_path):
 
 
 def by_weight(member, address):
-    """Return the holder as older versions compute it."""
+    """Return the holder by weight alone, as without any witness."""
     return addresses.holders(member.leases.claims(), POOL)[address]
 
 

@@ -5,7 +5,7 @@ A mutant that survives means that the simulator would miss a real bug of that ki
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 
 import pytest
@@ -274,9 +274,7 @@ def revoked_voters_are_not_counted(patch: Patch) -> None:
 def one_token_joins_all(patch: Patch) -> None:
     """Make masters share the masters' join token with workers too."""
 
-    def text(
-        name: str, share: secret_distribution.Share, engine: EngineStatus, masters: Collection[PeerId], token: str
-    ) -> str:
+    def text(name: str, share: secret_distribution.Share, engine: EngineStatus, token: str) -> str:
         return token
 
     patch.setattr(join_tokens, "text_to_share", text)

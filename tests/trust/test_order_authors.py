@@ -33,7 +33,7 @@ def test_the_line_for_a_role_names_the_machine_and_the_role(body, effect):
     assert log_line(order, book_with()) == f"new order: role {KEY.peer_id.short} ({effect}), {ORIGIN}"
 
 
-def test_an_order_of_an_older_version_is_logged_without_an_author():
+def test_an_order_that_names_no_author_is_logged_without_one():
     assert log_line(Order(VALUE, "a", 1, {"value": 1}), book_with()) == "new order: value a, author unknown"
 
 
@@ -48,7 +48,7 @@ def test_a_withdrawal_stays_empty_and_has_its_author_for_a_limited_time():
     assert with_author(withdrawal, ALICE).body == {}
     assert log_line(named, book) == f"new order: value names/shop (withdrawn), {ORIGIN}"
     assert (author_of(withdrawal, book), log_line(withdrawal, book)) == (ALICE, None)
-    assert author_of(Order(VALUE, "names/shop", 6), book) is None, "a later withdrawal by an older version"
+    assert author_of(Order(VALUE, "names/shop", 6), book) is None, "a later withdrawal that names no author"
     book.expire(ALICE.time + WITHDRAWAL_TIME)
     assert [order.kind for order in book] == [VALUE]
 

@@ -4,7 +4,7 @@
 
 The fleet plugin reads these values. `host` is the master's address in the kubeconfig, or "" for another kind of
 address, such as an elastic IP. A value is signed if the operator key is on this machine. It never contains the token.
-`cluster` is the network id. Kairos 0.5.0 wrote none, so its records may be of any cluster that shares the token.
+`cluster` is the network id. A stored record without one may be of any cluster that shares the token.
 """
 
 from __future__ import annotations
@@ -95,7 +95,7 @@ class _Records:
             self._signer.set_value(PREFIX + name, value)
 
     def delete_expired(self) -> None:
-        if any(each.get("code") == "clock-skew" for each in self._client.status().get("findings", ())):
+        if any(each["code"] == "clock-skew" for each in self._client.status()["findings"]):
             return  # a revocation that only seems to have expired must still protect a restore
         now = f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
         for name, value in self.items():

@@ -17,7 +17,6 @@ from kairos_app.api.sse import EventStream
 
 _FILES = Path(__file__).with_name("web")
 _TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript"}
-_RENAMED = {"/sky.js": "diagram.js", "/words.js": "format.js", "/hero.js": "summary.js", "/sheet.js": "dialog.js"}
 _EVENTS = "text/event-stream"
 _Document = dict[str, Any]
 
@@ -30,7 +29,6 @@ POLICY = (
 def page_routes() -> list[Route]:
     """Return the routes of the event stream and the actions, and a route for each file."""
     files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
-    files |= {released_path: _FILES / name for released_path, name in _RENAMED.items()}
     return [
         Route("GET", "/api/v1/overview", _overview, "The dashboard's data", _Document, media=_EVENTS),
         Route("GET", "/api/v1/routes", _subnet_routes, "The subnet routes and exit nodes", list[_Document]),

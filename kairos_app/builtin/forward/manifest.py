@@ -84,7 +84,7 @@ class ForwardingPod(_Pod):
         service = {"apiVersion": "v1", "kind": "Service", "metadata": metadata, "spec": spec}
         secret, deployment = self._objects("forward", flags, config, key)
         [container] = deployment["spec"]["template"]["spec"]["containers"]
-        container["env"] = [{"name": KEY_VARIABLE, "value": _KEY_FILE}]  # an image of 0.5.0 would refuse --key
+        container["env"] = [{"name": KEY_VARIABLE, "value": _KEY_FILE}]
         return format_manifest([secret, deployment, service])
 
 

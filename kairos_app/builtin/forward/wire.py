@@ -1,6 +1,6 @@
 """The wire format of port forwarding. Several TCP connections share one stream; each connection is called a channel.
 
-After the HELLOs the caller sends DIAL, and the target answers DIAL or a RESET; an older version closes the stream.
+After the HELLOs the caller sends DIAL, and the target answers DIAL or a RESET.
 Every further message is a frame, `kind u8 | channel u32 | body`:
 
     1 OPEN    port u32     caller only: connect to this port of your VPN address

@@ -24,10 +24,7 @@ from kairos_sdk.kernel.state import DesiredState
 TABLE = "inet kairos_reserved"
 
 VPN_TABLE = "inet kairos_reserved_vpn"
-"""The ports that are reserved only in the VPN. This table never outlives the agent.
-
-After a return to Kairos 0.3.0, it would come before that version's redirection of port 53, and so break DNS.
-"""
+"""The ports that are reserved only in the VPN. This table never outlives the agent."""
 
 _OWN_ADDRESSES = ("127.0.0.0/8", "::1", "fe80::/10")
 

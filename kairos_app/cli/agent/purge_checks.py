@@ -103,7 +103,7 @@ def _ask_agent(purge: Purge) -> bool:
             status = client.status()
     except KairosError:
         return False
-    if status.get("has_external_datastore") and (removal or {}).get("is_master"):
+    if status["has_external_datastore"] and (removal or {}).get("is_master"):
         click.echo(KEEPS_DATABASE, err=True)
     if _has_other_machines(status):
         if not purge.force and (refusal := master_refusal(removal, "erase")):
@@ -117,7 +117,7 @@ def _ask_agent(purge: Purge) -> bool:
 def _has_other_machines(status: StatusDocument) -> bool:
     """To purge a cluster's last machine is to give up the cluster. An agent that has just started has heard nobody."""
     others = _other_nodes(status)
-    may_be_online = any(each["alive"] or each.get("state") == MachineState.ARRIVING for each in others)
+    may_be_online = any(each["alive"] or each["state"] == MachineState.ARRIVING for each in others)
     return may_be_online or any(each["role"] in (Role.CLUSTER_INIT, Role.HA) for each in others)
 
 

@@ -25,4 +25,4 @@ def await_arrivals(client: ApiClient, status: StatusDocument) -> StatusDocument:
 
 
 def _has_arriving_nodes(status: StatusDocument) -> bool:
-    return any(each["kind"] == "node" and each.get("state") == "arriving" for each in status["machines"])
+    return any(each["kind"] == "node" and each["state"] == "arriving" for each in status["machines"])

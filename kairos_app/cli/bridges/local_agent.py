@@ -96,8 +96,7 @@ class LocalAgent:
         from kairos_core.crypto.token import parse_token
 
         network = Keyring(parse_token(network_block(config).network_token.get_secret_value())).network.hex()
-        # An older agent does not report its network. Nearly always it is the same one.
-        return self.status is not None and self.status.get("network_hash", network) == network
+        return self.status is not None and self.status["network_hash"] == network
 
 
 def with_free_vpn_port(config: Config) -> Config:

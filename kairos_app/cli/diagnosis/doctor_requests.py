@@ -44,9 +44,9 @@ def waiting_guest_port(client: ApiClient) -> int:
 
 def examine_operator_key(client: ApiClient) -> Iterator[Finding]:
     """Note what an operator key would add. Having none is a valid choice, so the status and the dashboard do not."""
-    with suppress(KairosError):  # an agent of a version without orders
+    with suppress(KairosError):  # another check reports an agent that does not answer
         orders = client.get("orders")
-        if orders["operator"] is None and not orders.get("disagreement"):  # otherwise the agent reports who has one
+        if orders["operator"] is None and not orders["disagreement"]:  # otherwise the agent reports who has one
             yield Finding(
                 "operator key",
                 Severity.NOTE,

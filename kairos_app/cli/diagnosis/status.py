@@ -54,7 +54,7 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
 
     def read() -> str:
         document = client.status()
-        if not watch and document["me"].get("kind") == "operator":
+        if not watch and document["me"]["kind"] == "operator":
             from kairos_app.cli.bridges.arrivals import await_arrivals
 
             document = await_arrivals(client, document)

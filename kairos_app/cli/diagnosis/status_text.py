@@ -1,6 +1,6 @@
 """Formats the agent's status document as text: the short form, the verbose form, and the page of one machine.
 
-Older agents omit some keys. All text from the document is escaped, because other machines have written parts of it.
+All text from the document is escaped, because other machines have written parts of it.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ CABLE = "cable"
 ACTIVITIES = ("rollout", "restart", "reboot", "kubernetes")
 """The labels of `Job.facts` that the short status shows, unless an activity of that kind says the same.
 
-Older agents and plugins report their work in progress with the first two. A reboot that is due is no activity, nor is
-a version of Kubernetes that another tool has installed.
+A plugin may report its work in progress with the first two. A reboot that is due is no activity, nor is a
+version of Kubernetes that another tool has installed.
 """
 
 DOWN = "down"
@@ -43,8 +43,8 @@ _STATE_COLORS = {
 
 def format_status(status: StatusDocument) -> str:
     """Return the health summary and the table of machines. Problems and work in progress add their own lines."""
-    facts = status.get("facts", {})
-    kinds = {each["kind"] for each in status.get("activities", ())}
+    facts = status["facts"]
+    kinds = {each["kind"] for each in status["activities"]}
     labels = [label for label in ACTIVITIES if label in facts and label not in kinds]
     work = [*(printable(f"{label.capitalize()}: {facts[label]}") for label in labels), *_in_progress(status)]
     down = (
@@ -56,14 +56,14 @@ def format_status(status: StatusDocument) -> str:
 
 
 def _in_progress(status: StatusDocument) -> list[str]:
-    activities = status.get("activities")
+    activities = status["activities"]
     return ["In progress:", *format_activities(activities, status), ""] if activities else []
 
 
 def _findings(status: StatusDocument) -> Iterator[str]:
     """Yield the health summary and the other warnings, each followed by its fix."""
-    summary = status.get("verdict", {})
-    found = [(summary.get("verdict", ""), summary.get("message") or _phase(status), summary.get("remedy", ""))]
+    summary = status["verdict"]
+    found = [(summary["verdict"], summary["message"] or _phase(status), summary["remedy"])]
     found += [("note", f"Warning: {message}", remedy) for message, remedy in _warnings(status)]
     for verdict, message, remedy in found:
         yield Colored(message, VERDICT_COLORS.get(verdict)).render()
@@ -75,10 +75,12 @@ def _findings(status: StatusDocument) -> Iterator[str]:
 
 def _warnings(status: StatusDocument) -> Iterator[tuple[str, str]]:
     """Yield the message and the remedy of each warning that the health summary does not repeat."""
-    summary = status.get("verdict", {})
-    findings = status["findings"]
-    for each in findings:
-        is_repeated = (each["code"], each["subject"]) == (summary["code"], summary["subject"])
+    summary = status["verdict"]
+    for each in status["findings"]:
+        if each["code"]:
+            is_repeated = (each["code"], each["subject"]) == (summary["code"], summary["subject"])
+        else:  # a plugin's finding may have no code
+            is_repeated = summary["message"].startswith(each["message"])
         if not is_repeated:
             yield each["message"], each["remedy"]
 
@@ -116,8 +118,8 @@ def format_machines(status: StatusDocument, *, verbose: bool = False) -> str:
             machine_words(machine).role,
             _colored_state(machine),
             machine["address"],
-            machine.get("version"),
-            machine.get("details", {}).get("kubernetes"),
+            machine["version"],
+            machine["details"].get("kubernetes"),
             _path(machine, status),
             *((machine["peer"][-8:], _message(machine, status)) if verbose else ("", "")),
         )
@@ -158,7 +160,7 @@ def _colored_state(machine: MachineDocument) -> Colored:
 def _path(machine: MachineDocument, status: StatusDocument) -> str:
     if machine["peer"] == status["me"]["peer"]:
         return "this machine"
-    return " by ".join(filter(None, (machine.get("path"), machine.get("relayed_by"))))
+    return " by ".join(filter(None, (machine["path"], machine["relayed_by"])))
 
 
 def _message(machine: MachineDocument, status: StatusDocument) -> str:
@@ -170,28 +172,28 @@ def _message(machine: MachineDocument, status: StatusDocument) -> str:
 
 
 def _is_cut_off(status: StatusDocument) -> bool:
-    return bool(status.get("verdict", {}).get("check") == CABLE)
+    return status["verdict"]["check"] == CABLE
 
 
 def format_machine(machine: MachineDocument, status: StatusDocument) -> str:
     """Return the known facts about one machine, one on each line."""
-    details = machine.get("details", {})
+    details = machine["details"]
     return _labelled(
         [
             ("name", machine["name"]),
             ("role", machine_words(machine).role),
             ("state", _colored_state(machine)),
-            ("since", _time(machine.get("silent_since"))),
+            ("since", _time(machine["silent_since"])),
             ("message", _message(machine, status)),
             ("address", machine["address"]),
             ("endpoint", machine["underlay"]),
-            ("path", "; ".join(filter(None, (_path(machine, status), machine.get("path_reason"))))),
-            ("Kairos", machine.get("version")),
+            ("path", "; ".join(filter(None, (_path(machine, status), machine["path_reason"])))),
+            ("Kairos", machine["version"]),
             ("Kubernetes", details.get("kubernetes")),
             ("engine", details.get("engine")),
-            ("OS", details.get("os") or machine.get("os")),
+            ("OS", details.get("os") or machine["os"]),
             ("kernel", details.get("kernel")),
-            ("arch", details.get("arch") or machine.get("arch")),
+            ("arch", details.get("arch") or machine["arch"]),
             ("CPUs", details.get("cpus")),
             ("memory", _size(details.get("memory"))),
             ("disk", _size(details.get("disk"))),
@@ -219,18 +221,18 @@ def _labelled(facts: Iterable[tuple[str, object]]) -> str:
 def format_verbose_status(status: StatusDocument) -> str:
     """Return the whole status: this node's facts and counters, the machines, and the reason for each path."""
     me = status["me"]
-    summary = status.get("verdict", {})
+    summary = status["verdict"]
     facts = [
         ("node", f"{me['name']} ({me['peer']})"),
-        ("summary", summary.get("message")),
-        ("to do", summary.get("remedy")),
+        ("summary", summary["message"]),
+        ("to do", summary["remedy"]),
         ("network", status["network_id"]),
         ("phase", _phase(status)),
         ("cluster", _cluster(status)),
-        *status.get("facts", {}).items(),
+        *status["facts"].items(),
         ("guarantee", status["guarantee"]),
         ("ledger", f"{status['entries']} entries, digest {status['digest']}"),
-        ("NAT", status.get("nat")),
+        ("NAT", status["nat"]),
         ("milestones", _milestones(status["milestones"])),
         *((name, _metrics(metrics)) for name, metrics in status["networks"].items()),
         ("dropped", ", ".join(f"{name} {count}" for name, count in sorted(status["drops"].items()) if count)),
@@ -243,7 +245,7 @@ def format_verbose_status(status: StatusDocument) -> str:
 def _path_reasons(status: StatusDocument) -> list[str]:
     """Return a table that shows how this node reaches each peer, and why. Identical rows are merged into one."""
     names = _names(status)
-    reached = (machine for machine in status["machines"] if machine.get("path"))
+    reached = (machine for machine in status["machines"] if machine["path"])
     rows = [(names[machine["peer"]], _path(machine, status), machine["path_reason"]) for machine in reached]
     if len(rows) > 1 and len({row[1:] for row in rows}) == 1:
         rows = [(f"{len(rows)} peers", *rows[0][1:])]

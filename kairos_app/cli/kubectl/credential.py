@@ -67,7 +67,7 @@ def credential() -> None:
 
 
 def _dht_advice() -> str:
-    """Explain a switch in the kubeconfig. `./run kairos` of version 0.3.0 saved it although the user had not set it."""
+    """Explain a switch in the kubeconfig. A saved one may have it although the user has not set it."""
     if os.environ.get("KAIROS_PUBLIC_DHT") != "off":
         return ""
     return (

@@ -41,7 +41,7 @@ def fetch_granted(
         return None  # a master without a key shares it with every bridge
     signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
     signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))
-    if all(each["code"] != UNCONFIRMED.code for each in status.get("findings", ())):  # or it would sign a former state
+    if all(each["code"] != UNCONFIRMED.code for each in status["findings"]):  # or it would sign a former state
         signer.confirm_undisputed()
     progress = progress or Progress(SEALING_TIMEOUT)
     while True:

@@ -109,7 +109,7 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
     if not yes:
         _explain_new_generation(client, masters)
     status = client.status()
-    if status.get("has_external_datastore"):
+    if status["has_external_datastore"]:
         click.echo(USED_DATABASE, err=True)
     if draft and _is_master(status, draft["masters"][0]):
         click.echo(SAME_KEYS.format(master=printable(draft["masters"][0])), err=True)

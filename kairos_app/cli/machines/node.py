@@ -167,7 +167,7 @@ def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None
     # The masters may have changed during the confirmation, and a signed order takes effect without a check.
     progress = Progress(MASTER_TIMEOUT)
     while (latest := client.get("machines", peer, "removal"))["refusal"]:
-        if latest.get("has_ready_master", True) or progress.is_over:
+        if latest["has_ready_master"] or progress.is_over:
             raise ControlError(latest["refusal"])
         progress.report("Waiting until a master is ready again")
         progress.pause()
@@ -192,7 +192,7 @@ def _wait(client: ApiClient, removal: Removal, progress: Progress) -> Removal:
             )
         progress.report(f"{_label(removal)}: {latest['message']}")
         progress.pause()
-    return {key: latest[key] for key in ("state", "message", "stays_in_network")}
+    return {key: latest[key] for key in ("state", "message")}
 
 
 def _outcome(removal: Removal) -> str:

@@ -101,7 +101,7 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     if removal and _deletes_node(removal, wish):
         _check_and_plan(client, removal, wish, drain.plan())
         confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
-    if removal and wish == Role.HA and not removal["is_master"] and removal.get("other_etcd_members") == 1:
+    if removal and wish == Role.HA and not removal["is_master"] and removal["other_etcd_members"] == 1:
         _warn_of_two_masters(client, removal["peer"])
     if dry_run:
         peer = peer if signer else client.get("machines", node, "removal")["peer"]  # reports an unknown name
@@ -109,11 +109,12 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
         return
     if signer:
         signer.send(signer.sign(ROLE, peer, {"role": "" if wish == "auto" else wish}))
-    answer = client.put({"role": wish}, "roles", node)  # also sent with a key: older versions read only this
+    else:
+        peer = client.put({"role": wish}, "roles", node)["peer"]
     text = f"{printable(node)}: role set to {wish}"
     if wish == "auto":
         text = f"The role of {printable(node)} is now chosen automatically."
-    print_result(answer, text, as_json=as_json)
+    print_result({"peer": peer, "role": wish}, text, as_json=as_json)
     if removal and (step := _remaining_step(removal, wish)):
         click.echo(f"{step}. To follow it: kairos status --watch", err=True)
     drain.unblock()
@@ -126,7 +127,7 @@ def _warn_of_two_masters(client: ApiClient, peer: str) -> None:
 
 def _drained_node(removal: Removal | None, wish: str) -> str:
     """Return the Node that a master drains now, or "". An offline machine is drained only after it returns."""
-    if removal and removal["alive"] and (_deletes_node(removal, wish) or removal.get("is_leaving")):
+    if removal and removal["alive"] and (_deletes_node(removal, wish) or removal["is_leaving"]):
         return str(removal["node"])
     return ""
 
@@ -154,7 +155,7 @@ def _check_and_plan(client: ApiClient, removal: Removal, wish: str, obstacles: S
 
 def _remaining_step(removal: Removal, wish: str) -> str:
     """Return what must still happen before a machine has its new role, or ""."""
-    if removal.get("is_leaving") and wish != Role.NONE:
+    if removal["is_leaving"] and wish != Role.NONE:
         return "It has already begun to leave Kubernetes, and finishes that first"
     if not _deletes_node(removal, wish):
         return ""
@@ -175,7 +176,7 @@ def has_other_single_master(machines: Sequence[Mapping[str, Any]], peer: str) ->
 
     A machine that is offline or removed keeps its last role, which may be older than a restore or `cluster grow`.
     """
-    roles = {each["peer"]: each["role"] for each in machines if each.get("state") != "removed"}
+    roles = {each["peer"]: each["role"] for each in machines if each["state"] != "removed"}
     if Role.CLUSTER_INIT in roles.values() or Role.HA in roles.values():
         return False
     return Role.MASTER in roles.values() and roles.get(peer) != Role.MASTER

@@ -29,6 +29,6 @@ def record_theft(signer: Signer, peer: str, name: str) -> None:
 
 
 def _row_of(client: ApiClient, peer: str) -> Mapping[str, str]:
-    with suppress(ControlError):  # an older agent, or one without that plugin
+    with suppress(ControlError):  # the agent may lack that plugin
         return next((row for row in client.get("key-holders")["machines"] if row["peer"] == peer), {})
     return {}

@@ -105,7 +105,7 @@ class _Machine:
         orders = self.client.get("orders")
         if orders["network"] != network:
             raise ControlError(f"nothing was changed, because {login.name} is in another network, or has no key")
-        if str(operator) in orders.get("former", ()):
+        if str(operator) in orders["former"]:
             raise ControlError(
                 f"nothing was changed, because this computer's operator key has been replaced on {login.name}. Type "
                 "the new recovery phrase into: kairos operator recover --replace"
@@ -325,7 +325,7 @@ def _exposures(client: ApiClient, change: KeyChange) -> Iterator[Exposure]:
     yield from _other_machines(client)
     yield from _other_clusters()
     yield from _ALWAYS_EXPOSED
-    if client.status().get("has_external_datastore"):
+    if client.status()["has_external_datastore"]:
         yield _DATABASE
     yield from find_exposures(change)
 

@@ -99,12 +99,12 @@ def plan_rotation(signer: Signer, without: Collection[PeerId] = (), *, force: bo
     members = [row for row in state["members"] if _peer(row) not in excluded and can_seal_to(_peer(row))]
     unable = [row for row in members if row["is_alive"] and not row["can_follow"]]
     machines = [row for row in unable if not row["is_bridge"]]
-    cause = "its Kairos is too old, or its cloud-config lacks this operator key"
+    cause = "its cloud-config lacks this operator key"
     if needed := [row for row in machines if not force or signer.subject(row["peer"])["is_master"]]:
         raise ControlError(
-            f"a new network secret would lock out {labels(needed)}: {cause}. Upgrade that machine and check "
-            "p2p.operator, or exclude it: kairos rotate --without NODE. To exclude all such workers: kairos rotate "
-            "--force"
+            f"a new network secret would lock out {labels(needed)}: {cause}. Check "
+            "p2p.operator there, or exclude it: kairos rotate --without NODE. To exclude all such workers: kairos "
+            "rotate --force"
         )
     members = [row for row in members if row not in unable]
     lines = [f"Locked out until you admit it, because {cause}: {labels(unable)}."] if unable else []
@@ -136,7 +136,7 @@ def _describe(members: Sequence[Row], *, is_first: bool) -> Iterator[str]:
     if 2 * len(off) > count:
         yield "Most machines do not answer. If this agent itself is cut off, its member list may be incomplete."
     if unable := [row for row in off if not row["can_follow"]]:
-        yield f"Needs a newer Kairos, or p2p.operator, before it can return: {labels(unable)}."
+        yield f"Needs p2p.operator before it can return: {labels(unable)}."
 
 
 def rotate(signer: Signer, plan: RotationPlan, timeout: float = CONFIRMATION_TIME) -> None:

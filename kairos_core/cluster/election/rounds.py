@@ -189,8 +189,7 @@ def largest_needed_to_start(view: View, rules: Rules) -> int:
     A bridge that has only the token does not know `minimum_nodes`, so the number is read from the nodes' reports.
     """
     reports = (report for peer, report in view.reports.items() if peer in view.alive)
-    of_others = (report.needed for report in reports)
-    return max([needed_to_start(view, rules), *of_others])
+    return max([needed_to_start(view, rules), *(report.needed for report in reports)])
 
 
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:

@@ -27,9 +27,6 @@ from kairos_core.errors import ControlError
 from kairos_core.ledger import buckets
 from kairos_core.model import PeerId, Role
 
-FEATURE = "continuation"
-"""A node lists this in the `reads` of its `peers` entry if its version follows these rules."""
-
 RESTORING = "(restoring)"
 """The origin that a master saves while it replaces its data. No generation has it, so that data is never served."""
 

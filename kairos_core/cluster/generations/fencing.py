@@ -24,9 +24,6 @@ from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.model import PeerId, Role
 
-FEATURE = "verdicts"
-"""The `reads` value of a node that follows these rules. Older versions keep the cluster that is first by `_size`."""
-
 SAME_TIME = 10.0
 """Seconds within which two clusters count as created together, as by a partition. The larger one is then kept."""
 
@@ -134,7 +131,7 @@ def _running(view: View) -> dict[str, Decision]:
 def _kept_instead(view: View, running: Mapping[str, Decision], cluster_id: str) -> str:
     """Follow the verdicts from a running cluster to the one that is kept, which may be the same cluster."""
     kept = {each.cluster_id: each.kept for each in merged(view.verdicts.values())}
-    # `kairos cluster adopt` leaves no verdict on an older version.
+    # The masters may have moved to another cluster without a verdict.
     kept |= {each: other for each, claim in running.items() if (other := abandoned_for(view, claim))}
     path = [cluster_id]
     while (following := kept.get(path[-1], path[-1])) != path[-1]:

@@ -30,11 +30,11 @@ class SignedGeneration:
 
     decision: Decision
     serial: int = 0
-    replaces: tuple[str, ...] | None = None  # the clusters whose nodes move here; versions up to 0.4.0 do not say
+    replaces: tuple[str, ...] | None = None  # the clusters whose nodes move here; a stored order may not say
     fences: tuple[str, ...] = ()  # the clusters that keep running, but get no new nodes
 
     def encode(self) -> dict[str, Any]:
-        """Return the order's body. Older versions read only its decision."""
+        """Return the order's body."""
         body = self.decision.encode()
         if self.replaces is not None:
             body["replaces"] = list(self.replaces)

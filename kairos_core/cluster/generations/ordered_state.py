@@ -117,7 +117,7 @@ def confirming_order(view: View, ours: Decision | None, claim: Decision, its_vie
     """Return the order that keeps the cluster of `claim`, whose nodes see `its_view`, and fences off the others.
 
     If another cluster has reached a later generation, the kept one continues in a still later one. No node ever goes
-    back to an earlier generation, and older versions follow the highest.
+    back to an earlier generation.
     """
     assert view.mandate is not None
     histories = view.mandate.histories

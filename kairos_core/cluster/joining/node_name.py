@@ -29,7 +29,7 @@ def own_name(host_name: str, view: View) -> str:
     name = kubernetes_name(host_name).lower()
     others = [node for peer, node in view.nodes.items() if peer != view.me and node.kind == "node"]
     rivals = [node for node in others if kubernetes_name(node.name).lower() == name]
-    # A rival with another spelling may run an older version, which does not notice the conflict and takes the name.
+    # Among machines whose host names are spelled differently, each takes a suffix.
     is_first = all(node.name == host_name == kubernetes_name(host_name) and view.me < node.peer for node in rivals)
     if is_first and not any(node.node.lower() == name for node in others):
         return name

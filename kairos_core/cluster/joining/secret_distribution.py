@@ -4,15 +4,13 @@ If workers have their own join token, only masters get the masters' token, which
 
     server-token   joins masters; encrypted for masters
     worker-token   joins only workers; encrypted for every node. Masters start their server with it
-    join-token     for versions that do not read `server-token`: the masters' token if a master runs such a
-                   version, otherwise the workers' token
 
 An engine without a separate worker token has one token for all: `join-token`, encrypted for every node.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.local_state import LocalState
@@ -38,11 +36,10 @@ def tokens_to_share(view: View, decision: Decision, local: LocalState) -> Share:
     if local.engine.worker_token is None and local.worker_token is None:
         return {JOIN_TOKEN: tuple(sorted(members))}
     masters = members & roles.masters(view, decision)
-    recipients = {SERVER_TOKEN: masters, WORKER_TOKEN: members, JOIN_TOKEN: set()}
-    return {name: tuple(sorted(peers)) for name, peers in recipients.items()}
+    return {SERVER_TOKEN: tuple(sorted(masters)), WORKER_TOKEN: tuple(sorted(members)), JOIN_TOKEN: ()}
 
 
-def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collection[PeerId], token: str) -> str | None:
+def text_to_share(name: str, share: Share, engine: EngineStatus, token: str) -> str | None:
     """Return the text of a secret to share; None if there is none yet, or "" to withdraw an earlier one.
 
     `token` is the masters' join token in its shared form. Other nodes get it only if there is no worker token.
@@ -51,11 +48,9 @@ def text_to_share(name: str, share: Share, engine: EngineStatus, masters: Collec
         return _text(engine.kubeconfig)
     if name == WORKER_TOKEN:
         return _worker_token(engine)
-    if name != JOIN_TOKEN or SERVER_TOKEN not in share:
-        return token or None
-    if not share[name]:
-        return ""
-    return token if set(share[name]) <= set(masters) else _worker_token(engine)
+    if name == JOIN_TOKEN and SERVER_TOKEN in share:
+        return ""  # the cluster may have had one token for all
+    return token or None
 
 
 def _worker_token(engine: EngineStatus) -> str:

@@ -1,9 +1,9 @@
 """Finds the masters of a cluster whose chain of lists has lost its start. No I/O.
 
-A list of masters is valid through the earlier ones, back to the election (`roles.assigned`). Versions up to 0.7.0 keep
-a list only as long as its author, so they forget the current masters once all elected ones are gone. Those masters
-still publish their list, but any member could publish one. So the administrator names a master to trust, and a
-generation that continues the cluster begins with its list. Older versions follow that generation too.
+A list of masters is valid through the earlier ones, back to the election (`roles.assigned`). A stored ledger
+may lack the lists of masters that left before such lists were archived. The current masters still publish their list,
+but any member could publish one. So the administrator names a master to trust, and a generation that continues the
+cluster begins with its list.
 """
 
 from __future__ import annotations
@@ -15,9 +15,6 @@ from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
-
-FEATURE = "archived-masters"
-"""The `reads` value of a node that keeps the lists of former masters."""
 
 FORGOTTEN = "the cluster has forgotten its list of masters, because its first masters are gone"
 

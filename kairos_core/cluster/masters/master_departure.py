@@ -1,8 +1,8 @@
 """Decides whether the cluster can do without a master, and when a master may begin to leave. No I/O.
 
 Every command and route that gives up a master asks `obstacle`. The master asks again before it publishes its request to
-leave (`node_removal`), because its role may come from an older Kairos, from its configuration, or from two commands at
-once. Until then it remains a master in every respect, so `kairos role set NODE auto` has nothing to undo.
+leave (`node_removal`), because its role may come from its configuration, or from two commands at once. Until then it
+remains a master in every respect, so `kairos role set NODE auto` has nothing to undo.
 """
 
 from __future__ import annotations
@@ -17,9 +17,6 @@ from kairos_core.cluster.masters import master_replacement, roles
 from kairos_core.cluster.removal import node_removal
 from kairos_core.cluster.view import Report, View
 from kairos_core.model import EngineState, PeerId, Role
-
-FEATURE = "demotion"
-"""The `reads` value of a master that leaves the cluster and joins it again when its role is set to `worker`."""
 
 
 class Obstacle(Enum):

@@ -12,9 +12,6 @@ from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import Phase, View
 from kairos_core.model import EngineState, PeerId, Role
 
-FEATURE = "one-master"
-"""The `reads` value of a node that joins as a worker, instead of waiting, while `is_reduced_to_one` holds."""
-
 _SETTLED = frozenset((EngineState.READY, EngineState.FAILED, EngineState.STOPPED))
 """Engine states of a master for which the next joining master does not wait."""
 
@@ -96,7 +93,7 @@ def assigned(view: View, decision: Decision) -> Assignment:
         author = min(later, key=lambda peer: (view.epochs[places[peer]], peer != decision.init, peer))
         ha = view.assignments[places[author]]
         epoch = view.epochs[places[author]]
-        # Masters of older versions repeat an assignment without this part.
+        # An archived copy of the assignment may lack this part.
         masters = ((decision.cluster_id, peer) for peer in (author, decision.init, *ha))
         repeated = [place for place in masters if view.epochs.get(place) == epoch and view.assignments[place] == ha]
         expelled = (view.expelled.get(place, ()) for place in repeated)
@@ -264,7 +261,7 @@ def _is_worker(view: View, peer: PeerId) -> bool:
 
 
 def _is_leaving(view: View, peer: PeerId) -> bool:
-    """Return True if a node reports that it is leaving. Older Kairos versions delete their leave request too early."""
+    """Return True if a node reports that it is leaving. Its request to leave may be gone before its report."""
     report = view.reports.get(peer)
     return report is not None and report.phase in (Phase.LEAVING, Phase.LEFT)
 

@@ -1,10 +1,9 @@
 """Reads an administrator's requests to remove machines from the network (`kairos node remove`). No I/O.
 
-A request is the role `none` with a `leave` flag, so a machine with an older release still leaves Kubernetes. With an
-operator key, the request is a signed order. An online machine obeys it as it obeys `kairos leave`. An offline machine
-is hidden from the ledger's readers, and a master deletes its Kubernetes node. Gossip still accepts the machine: when it
-returns, it is visible again, reads the request and leaves. A replaced machine stays hidden, because its successor has
-its name and its address.
+A request is the role `none` with a `leave` flag. With an operator key, the request is a signed order. An online machine
+obeys it as it obeys `kairos leave`. An offline machine is hidden from the ledger's readers, and a master deletes its
+Kubernetes node. Gossip still accepts the machine: when it returns, it is visible again, reads the request and leaves.
+A replaced machine stays hidden, because its successor has its name and its address.
 """
 
 from __future__ import annotations
@@ -15,9 +14,6 @@ from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import NodeEntry, Replacement, View
 from kairos_core.model import PeerId, Role
-
-FEATURE = "removal"
-"""The `reads` value of a node that obeys every request, and that removes offline machines when it is a master."""
 
 LEAVE_REQUEST = {"role": Role.NONE.value, "leave": True}
 

@@ -76,7 +76,7 @@ def is_postponed(view: View, decision: Decision | None, durable: DurableState) -
     """
     if decision is None or durable.runs != decision.cluster_id or durable.leaving or durable.serves:
         return False
-    return (decision.cluster_id, view.me) not in view.departures and not _removers(view, decision)
+    return (decision.cluster_id, view.me) not in view.departures and not removers(view, decision)
 
 
 def deletion_order(bucket: str) -> int:
@@ -120,7 +120,7 @@ def leave_status_message(view: View, decision: Decision | None, durable: Durable
             f"takes no role. The Kubernetes of cluster {durable.runs}, which the network has given up, is still here. "
             "To remove it with its data: kairos leave"
         )
-    if not _removers(view, decision):
+    if not removers(view, decision):
         return (
             "cannot leave yet: no other master is ready to remove this node from the cluster. Start one, or "
             "leave without a drain, which stops its pods at once: kairos leave --force"
@@ -140,7 +140,7 @@ def statuses_of(view: View, decision: Decision, node: PeerId) -> list[RemovalSta
     ]
 
 
-def _removers(view: View, decision: Decision) -> list[PeerId]:
+def removers(view: View, decision: Decision) -> list[PeerId]:
     """Return the masters that can remove a node from the cluster. The first in the list must do the removal."""
     leaving = {peer for cluster_id, peer in view.departures if cluster_id == decision.cluster_id}
     return sorted(
@@ -148,11 +148,6 @@ def _removers(view: View, decision: Decision) -> list[PeerId]:
         for peer in roles.masters(view, decision) & view.alive - leaving
         if peer in view.reports and view.reports[peer].engine == EngineState.READY
     )
-
-
-def offline_removers(view: View, decision: Decision) -> list[PeerId]:
-    """Return the masters that can remove an offline machine. The first in the list must do the removal."""
-    return [peer for peer in _removers(view, decision) if peer in view.nodes]
 
 
 def offline_removals(view: View, decision: Decision) -> list[NodeRemoval]:
@@ -170,9 +165,9 @@ def offline_removals(view: View, decision: Decision) -> list[NodeRemoval]:
 
 def nodes_to_remove(view: View, decision: Decision) -> tuple[NodeRemoval, ...]:
     """Return the nodes that this master must remove now; none if another master is responsible."""
-    is_responsible = view.leave_requests and offline_removers(view, decision)[:1] == [view.me]
+    is_responsible = view.leave_requests and removers(view, decision)[:1] == [view.me]
     offline = offline_removals(view, decision) if is_responsible else []
-    if _removers(view, decision)[:1] != [view.me]:
+    if removers(view, decision)[:1] != [view.me]:
         return tuple(offline)
     leaving = tuple(
         NodeRemoval(cluster_id, peer, asked.node, asked.stopped)
@@ -192,7 +187,7 @@ def failed_offline_removals(view: View, decision: Decision) -> Iterator[tuple[st
 
 def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]:
     """Yield the name of each revoked node that the responsible master has failed to remove, with the reason."""
-    for master in _removers(view, decision)[:1] if view.revoked else ():
+    for master in removers(view, decision)[:1] if view.revoked else ():
         for peer, name in _revoked(view):
             status = view.farewells.get((decision.cluster_id, peer, master))
             if status is not None and not status.is_done and status.message:

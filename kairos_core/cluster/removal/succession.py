@@ -22,9 +22,6 @@ from kairos_core.cluster.removal import leave_requests, node_removal
 from kairos_core.cluster.view import Replacement, View
 from kairos_core.model import PeerId
 
-FEATURE = "replacement"
-"""The `reads` value of a node that can take over from another, and that keeps Nodes in step when it is a master."""
-
 MAX_PREDECESSORS = 64
 """The most identities that are listed for one machine. Without an operator key, any bridge can write a long chain."""
 

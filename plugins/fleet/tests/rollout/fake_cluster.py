@@ -90,7 +90,8 @@ class Cluster:
     def get(self, route):
         if route == "orders":
             orders = [{"signed": b64encode(each.raw)} for each in self.book.of("value").values()]
-            return {"operator": str(self.book.operator), "network": self.book.network.hex(), "orders": orders}
+            keys = {"operator": str(self.book.operator), "former": [], "disagreement": None}
+            return {**keys, "network": self.book.network.hex(), "orders": orders, "inherited": []}
         answer = routes.ROLLOUT_ROUTES[0].handler(SimpleNamespace(control=self.nodes[0]))
         return json.loads(asyncio.run_coroutine_threadsafe(answer, self.loop).result().body)
 
