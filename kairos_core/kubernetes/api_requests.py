@@ -8,13 +8,11 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import lru_cache
 from http import HTTPStatus
-from typing import TypeAlias
 
 import h11
 
 from kairos_core.kubernetes.connections import Connection, Request, Server, current_pool
 from kairos_core.kubernetes.credentials import Credentials
-from kairos_core.model import Address
 from kairos_core.system.tls import load_certificate
 
 HEALTH_TIMEOUT = 5.0
@@ -32,8 +30,6 @@ OBJECT_TIMEOUT = 30.0
 
 # Request only metadata if the server supports that (Kubernetes >= 1.15), otherwise whole objects.
 NAMES = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json"
-
-Response: TypeAlias = tuple[int, asyncio.StreamReader]
 
 
 class AnswerTooLargeError(OSError):
@@ -102,34 +98,22 @@ async def exchange(
         connection.close()
 
 
-@asynccontextmanager
-async def open_request(
-    address: Address, request: str, context: ssl.SSLContext | None, headers: Mapping[str, str], body: str = ""
-) -> AsyncIterator[Response]:
-    """Send `METHOD PATH`, and provide the status code and the body. Raises OSError. The caller sets a timeout."""
-    fields = {"Host": address, "Content-Length": len(body.encode()), **headers}
-    reader, writer = await asyncio.open_connection(address.host, address.port, ssl=context, limit=MAX_OBJECT)
-    try:
-        writer.write(_message(f"{request} HTTP/1.0", fields, body))  # so the response is not chunked
-        try:
-            status = int((await reader.readuntil(b"\r\n\r\n")).split()[1])
-        except (EOFError, ValueError, IndexError, asyncio.LimitOverrunError):
-            raise OSError("the answer is not HTTP") from None
-        yield status, reader
-    finally:
-        writer.transport.abort()  # no need for a TLS shutdown
-
-
 async def read_response(
-    request: AbstractAsyncContextManager[tuple[int, Connection]], *, is_one_object: bool = False
+    request: AbstractAsyncContextManager[tuple[int, Connection]],
+    *,
+    is_one_object: bool = False,
+    timeout: float | None = None,
 ) -> tuple[int, str]:
-    """Return the status code and text of a response. Raises OSError, such as TimeoutError and AnswerTooLargeError."""
+    """Return the status code and text of a response. Raises OSError, such as TimeoutError and AnswerTooLargeError.
+
+    `timeout` replaces HEALTH_TIMEOUT.
+    """
     limit = MAX_OBJECT if is_one_object else MAX_ANSWER
     answer = bytearray()
     try:
-        async with asyncio.timeout(HEALTH_TIMEOUT) as timeout, request as (status, connection):
+        async with asyncio.timeout(timeout or HEALTH_TIMEOUT) as deadline, request as (status, connection):
             if is_one_object:
-                timeout.reschedule(asyncio.get_running_loop().time() + OBJECT_TIMEOUT)
+                deadline.reschedule(asyncio.get_running_loop().time() + OBJECT_TIMEOUT)
             while part := await connection.read():
                 answer += part
                 if len(answer) > limit:
@@ -153,11 +137,6 @@ def _request(request: str, fields: Mapping[str, object], body: str) -> Request:
         return Request(h11.Request(method=method, target=target, headers=headers), body.encode())
     except (h11.LocalProtocolError, UnicodeError):  # their messages quote the header, which may have a token
         raise OSError("the request has a character that HTTP does not allow") from None
-
-
-def _message(line: str, fields: Mapping[str, object], body: str) -> bytes:
-    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-    return f"{line}\r\n{head}\r\n{body}".encode()
 
 
 @lru_cache(maxsize=8)

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import subprocess
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from subprocess import DEVNULL, PIPE
 
 from kairos_core.errors import EngineError, ServiceError
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import run_process
 from kairos_sdk.host.proxy import proxy_variables
 
 START_STOP_TIMEOUT = 120.0
@@ -47,15 +45,12 @@ class Command:
         The process is killed if the caller is cancelled. It reaches private addresses without the agent's HTTP proxy.
         """
         environment = {**os.environ, **proxy_variables({}, os.environ, ()), **self.variables}
-        child = child_process(*self.argv, stdin=DEVNULL, stdout=PIPE, stderr=PIPE, env=environment)
         try:
-            async with child as process, asyncio.timeout(self.timeout):
-                output, errors = await process.communicate()
+            return await run_process(*self.argv, timeout=self.timeout, env=environment)
         except TimeoutError:
             raise EngineError(self._timeout_message()) from None
         except OSError as error:
             raise EngineError(self._not_started(error)) from None
-        return process.returncode or 0, output.decode(errors="replace"), errors.decode(errors="replace")
 
     def run_blocking(self, see: str = "") -> tuple[int, str]:
         """Run the command from the CLI and return its exit code and output. Raises ServiceError.

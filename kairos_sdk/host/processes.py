@@ -6,8 +6,8 @@ import asyncio
 import os
 import signal
 import sys
-from asyncio.subprocess import Process
-from collections.abc import AsyncIterator, Awaitable
+from asyncio.subprocess import DEVNULL, PIPE, Process
+from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import asynccontextmanager, suppress
 from typing import Any, TypeVar
 
@@ -49,6 +49,49 @@ async def child_process(
         finally:
             if ending.cancelled():  # the shutdown of the event loop cancels every task, but only once
                 await uninterrupted(_end(starting, group, grace, stop))
+
+
+async def run_process(
+    *command: str,
+    timeout: float | None,
+    stdin: Iterable[bytes] | None = None,
+    limit: int = sys.maxsize,
+    **options: Any,
+) -> tuple[int, str, str]:
+    """Run a program until it exits, and return its exit code, stdout and stderr, of which `limit` bytes each are kept.
+
+    It is killed after `timeout` seconds, or when the caller is cancelled. `options` are those of `child_process`.
+    Raises TimeoutError, and OSError if it cannot be started. Neither quotes an argument, the input or the output.
+    """
+    options = {"stdin": DEVNULL if stdin is None else PIPE, "stdout": PIPE, "stderr": PIPE, **options}
+    async with child_process(*command, **options) as process, asyncio.timeout(timeout):
+
+        async def send() -> None:
+            if process.stdin is not None:
+                await feed(process, stdin or ())
+                process.stdin.close()
+
+        _, output, errors = await asyncio.gather(
+            send(), read_output(process.stdout, limit), read_output(process.stderr, limit)
+        )
+        return await process.wait(), output, errors
+
+
+async def read_output(pipe: asyncio.StreamReader | None, limit: int) -> str:
+    """Read a pipe to its end, and return the first `limit` bytes as text. Without a pipe, the text is empty."""
+    kept = bytearray()
+    while pipe is not None and (chunk := await pipe.read(1 << 16)):
+        kept += chunk[: limit - len(kept)]
+    return kept.decode(errors="replace")
+
+
+async def feed(process: Process, chunks: Iterable[bytes]) -> None:
+    """Write to a program's standard input, and leave it open."""
+    assert process.stdin is not None
+    with suppress(ConnectionError):  # the program has exited, and its error output says why
+        for chunk in chunks:
+            process.stdin.write(chunk)
+            await process.stdin.drain()
 
 
 async def _start(*command: str | os.PathLike[str], **options: Any) -> Process:

@@ -5,14 +5,12 @@ Loading a table is one transaction, so any further transaction on it is foreign.
 
 from __future__ import annotations
 
-import asyncio
 import subprocess
 from collections.abc import Callable
-from subprocess import PIPE
 
 from kairos_core.errors import NetworkError
 from kairos_sdk.host.nftables import find_nft
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import run_process
 from kairos_sdk.kernel.events import NFTABLES, Subscription, transactions
 
 NFT_TIMEOUT = 20.0
@@ -42,17 +40,15 @@ async def run_nft(commands: str) -> str:
     if (nft := find_nft()) is None:
         raise NetworkError("nft is missing")
     try:
-        child = child_process(nft, "-f", "-", stdin=PIPE, stdout=PIPE, stderr=PIPE)
-        async with child as process, asyncio.timeout(NFT_TIMEOUT):
-            output, errors = await process.communicate(f"{commands}\n".encode())
+        code, output, errors = await run_process(nft, "-f", "-", stdin=[f"{commands}\n".encode()], timeout=NFT_TIMEOUT)
     except TimeoutError:
         raise NetworkError(f"nft did not exit within {NFT_TIMEOUT:.0f} s") from None
     except OSError as error:
         raise NetworkError(f"cannot run nft ({error.strerror})") from None
-    if process.returncode:
-        reason = errors.decode(errors="replace").strip().partition("\n")[0].rpartition("Error: ")[2]
+    if code:
+        reason = errors.strip().partition("\n")[0].rpartition("Error: ")[2]
         raise NetworkError(f"nft failed ({reason})")
-    return output.decode(errors="replace")
+    return output
 
 
 class Tables:

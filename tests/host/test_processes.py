@@ -11,7 +11,7 @@ from subprocess import PIPE
 import pytest
 
 from kairos_core.host.threads import uninterrupted
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import child_process, run_process
 
 DEADLINE = 30
 STUBBORN = "trap '' TERM; echo ready; exec sleep 100"
@@ -117,3 +117,14 @@ async def test_uninterrupted_work_returns_its_result_or_raises_its_error():
     assert await uninterrupted(asyncio.to_thread(int, "7")) == 7
     with pytest.raises(ValueError, match="seven"):
         await uninterrupted(asyncio.to_thread(int, "seven"))
+
+
+async def test_a_program_gets_its_input_and_only_the_start_of_its_output_is_kept():
+    result = await run_process("sh", "-c", "cat; echo no >&2; exit 3", stdin=[b"x" * 100_000] * 9, timeout=60, limit=4)
+    assert result == (3, "xxxx", "no\n")
+
+
+async def test_a_timeout_quotes_no_argument():
+    with pytest.raises(TimeoutError) as caught:
+        await run_process("sh", "-c", "exec sleep 60 # hunter2", timeout=0.01)
+    assert "hunter2" not in repr(caught.value)

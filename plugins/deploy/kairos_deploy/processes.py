@@ -8,13 +8,13 @@ import signal
 import sys
 from asyncio.subprocess import PIPE, Process
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import dataclass, field
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.sudo import shell_program
 from kairos_core import KairosError
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import child_process, read_output, run_process
 
 KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
 """The command line of this installation of Kairos."""
@@ -55,31 +55,34 @@ async def started(command: Sequence[str], *, may_prompt: bool = False) -> AsyncI
 
     The program can use the terminal only if `may_prompt` is set. Raises DeployError.
     """
-    environment = os.environ | {"PYTHONIOENCODING": "utf-8"}  # on Windows, a pipe would get the local code page
-    child = child_process(*command, group=not may_prompt, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=environment)
+    child = child_process(*command, group=not may_prompt, stdin=PIPE, stdout=PIPE, stderr=PIPE, env=_environment())
     async with AsyncExitStack() as stack:
         try:
             process = await stack.enter_async_context(child)
         except OSError as error:
-            raise DeployError(f"cannot run {command[0]}: {error.strerror}. Install it on this machine.") from None
+            raise _not_started(command, error) from None
         yield process
 
 
 async def run(command: Sequence[str], stdin: Iterable[bytes] = (), timeout: float | None = None) -> Output:
     """Run a program to completion. Raises DeployError."""
-    async with started(command) as process:
+    try:
+        result = await run_process(
+            *command, stdin=stdin, timeout=timeout, limit=MAX_OUTPUT, group=True, env=_environment()
+        )
+    except TimeoutError:
+        raise DeployError(f"{os.path.basename(command[0])} did not finish within {timeout:g} s") from None
+    except OSError as error:
+        raise _not_started(command, error) from None
+    return Output(*result)
 
-        async def send() -> None:
-            assert process.stdin is not None
-            await feed(process, stdin)
-            process.stdin.close()
 
-        try:
-            async with asyncio.timeout(timeout):
-                _, stdout, stderr = await asyncio.gather(send(), read_text(process.stdout), read_text(process.stderr))
-                return Output(await process.wait(), stdout, stderr)
-        except TimeoutError:
-            raise DeployError(f"{os.path.basename(command[0])} did not finish within {timeout:g} s") from None
+def _environment() -> dict[str, str]:
+    return os.environ | {"PYTHONIOENCODING": "utf-8"}  # on Windows, a pipe would get the local code page
+
+
+def _not_started(command: Sequence[str], error: OSError) -> DeployError:
+    return DeployError(f"cannot run {command[0]}: {error.strerror}. Install it on this machine.")
 
 
 async def run_kairos(*arguments: str) -> Output:
@@ -104,7 +107,7 @@ async def follow_kairos(*arguments: str, say: Callable[[str], None]) -> None:
     async with started((*KAIROS, *arguments)) as process:
         assert process.stdin is not None
         process.stdin.close()
-        await asyncio.gather(read_text(process.stdout), follow(process.stderr))
+        await asyncio.gather(read_output(process.stdout, MAX_OUTPUT), follow(process.stderr))
         if code := await process.wait():
             raise DeployError(Output(code, "", "\n".join(error)).reason)
 
@@ -137,21 +140,3 @@ def interruptible() -> Iterator[None]:
         yield
     finally:
         signal.signal(signal.SIGINT, previous)
-
-
-async def read_text(stream: asyncio.StreamReader | None) -> str:
-    """Read a stream to its end, and return the first MAX_OUTPUT bytes as text."""
-    assert stream is not None
-    kept = bytearray()
-    while chunk := await stream.read(1 << 16):
-        kept += chunk[: MAX_OUTPUT - len(kept)]
-    return kept.decode(errors="replace")
-
-
-async def feed(process: Process, chunks: Iterable[bytes]) -> None:
-    """Write to a program's standard input, and leave it open."""
-    assert process.stdin is not None
-    with suppress(ConnectionError):  # the program has exited, and its error output says why
-        for chunk in chunks:
-            process.stdin.write(chunk)
-            await process.stdin.drain()

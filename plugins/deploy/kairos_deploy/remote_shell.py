@@ -12,7 +12,8 @@ from asyncio.subprocess import Process
 from collections.abc import Iterable
 from itertools import chain
 
-from kairos_deploy.processes import MAX_OUTPUT, Output, feed
+from kairos_deploy.processes import MAX_OUTPUT, Output
+from kairos_sdk.host.processes import feed
 
 SERVE = (
     "while read -r size command; do "

@@ -21,8 +21,9 @@ from pathlib import Path
 
 from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.system import IS_WINDOWS
-from kairos_deploy.processes import ConnectionLostError, DeployError, Output, read_text, run, started
+from kairos_deploy.processes import MAX_OUTPUT, ConnectionLostError, DeployError, Output, run, started
 from kairos_deploy.remote_shell import LOST, SERVE, run_in_shell
+from kairos_sdk.host.processes import read_output
 
 LOGIN_TIMEOUT = 60.0
 """Seconds for a login without prompts, including jump hosts."""
@@ -108,7 +109,7 @@ class Connection:
         ssh = self._ssh(options, f"sh -c '{_GREET}; {session}'")
         await self.close()
         master = await self._stack.enter_async_context(started(ssh, may_prompt=may_prompt))
-        errors = asyncio.create_task(read_text(master.stderr))
+        errors = asyncio.create_task(read_output(master.stderr, MAX_OUTPUT))
         self._stack.callback(errors.cancel)
         assert master.stdout is not None
         try:
@@ -256,8 +257,11 @@ def _contents(source: Path | bytes) -> tuple[int, Iterable[bytes]]:
 
 
 def _chunks(file: Path) -> Iterator[bytes]:
-    with file.open("rb") as stream:
-        yield from iter(partial(stream.read, 1 << 18), b"")
+    try:
+        with file.open("rb") as stream:
+            yield from iter(partial(stream.read, 1 << 18), b"")
+    except OSError as error:
+        raise DeployError(f"cannot read {file}: {error.strerror}") from None
 
 
 def _login_error(destination: str, output: Output) -> DeployError:

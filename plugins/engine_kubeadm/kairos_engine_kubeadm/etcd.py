@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Collection, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
 from kairos_core import Address, EngineError
-from kairos_engine_kubeadm.https import TlsFiles, request
+from kairos_core.kubernetes.api_requests import exchange, read_response
+from kairos_core.kubernetes.connections import Server
+from kairos_engine_kubeadm.https import TlsFiles
 from kairos_engine_kubeadm.paths import ETCD_CLIENT
 from kairos_sdk.service.installed_files import Disk
 
@@ -42,9 +43,10 @@ async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: 
 
 async def _call(disk: Disk, host: str, verb: str, body: dict[str, Any]) -> Any:
     files = TlsFiles(*map(disk.path, ETCD_CLIENT))
-    call = request(Address(host, CLIENT_PORT), files, f"POST /v3/cluster/member/{verb}", json.dumps(body))
-    async with asyncio.timeout(TIMEOUT), call as (status, reader):
-        answer = json.loads(await reader.readline())
+    server = Server(Address(host, CLIENT_PORT), files.context())
+    call = exchange(server, f"POST /v3/cluster/member/{verb}", {"Accept": "application/json"}, json.dumps(body))
+    status, text = await read_response(call, timeout=TIMEOUT)
+    answer = json.loads(text)
     if status != 200:
         raise ValueError(answer.get("message") or f"status {status}")
     return answer

@@ -1,15 +1,10 @@
-"""Sends HTTPS requests to the API server and etcd, with certificates from files."""
+"""The certificates with which Kairos sends HTTPS requests to etcd."""
 
 from __future__ import annotations
 
-import asyncio
 import ssl
-from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from pathlib import Path
-
-from kairos_core import Address
-from kairos_core.kubernetes.api_requests import open_request
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +22,3 @@ class TlsFiles:
         if self.certificate is not None:
             context.load_cert_chain(self.certificate, self.key)
         return context
-
-
-def request(
-    address: Address, files: TlsFiles, line: str, body: str = ""
-) -> AbstractAsyncContextManager[tuple[int, asyncio.StreamReader]]:
-    """Send an HTTP request, and provide the response's status and body. Raises OSError. The caller sets timeouts."""
-    return open_request(address, line, files.context(), {"Accept": "application/json"}, body)

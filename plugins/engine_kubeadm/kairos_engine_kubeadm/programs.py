@@ -7,7 +7,7 @@ import fcntl
 import os
 import re
 from pathlib import Path
-from subprocess import DEVNULL, PIPE, STDOUT
+from subprocess import STDOUT
 from typing import IO
 
 from kairos_core import EngineError
@@ -15,7 +15,7 @@ from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.kubelet import JOURNAL
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.commands import locate_program
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import run_process
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 
@@ -95,11 +95,10 @@ async def _run(command: tuple[str, ...], environment: dict[str, str], lock: IO[s
     async with asyncio.timeout(KUBEADM_TIMEOUT):
         while not _try_lock(lock):  # noqa: ASYNC110 - another process holds it
             await asyncio.sleep(0.5)
-        async with child_process(
-            *command, stdin=DEVNULL, stdout=PIPE, stderr=STDOUT, env=environment, pass_fds=[lock.fileno()]
-        ) as process:
-            output, _ = await process.communicate()
-    return process.returncode or 0, output.decode(errors="replace")
+        code, output, _ = await run_process(
+            *command, timeout=None, stderr=STDOUT, env=environment, pass_fds=[lock.fileno()]
+        )
+    return code, output
 
 
 def _try_lock(file: IO[str]) -> bool:

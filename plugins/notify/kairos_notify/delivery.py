@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import sys
-from asyncio.subprocess import DEVNULL, PIPE
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from kairos_notify.messages import Request
-from kairos_sdk.host.processes import child_process
+from kairos_sdk.host.processes import run_process
 
 TIME_LIMIT = 30.0
 """Seconds for a request, with the start of Python on a slow machine."""
@@ -43,8 +41,7 @@ async def perform(request: Request, *, wants_body: bool = False) -> Answer:
     command = (sys.executable, "-P", "-m", "kairos_notify.http_child")
     given = json.dumps(asdict(request) | {"wants_body": wants_body}).encode()
     try:
-        async with asyncio.timeout(TIME_LIMIT), child_process(*command, stdin=PIPE, stdout=PIPE, stderr=DEVNULL) as it:
-            output, _ = await it.communicate(given)
+        _, output, _ = await run_process(*command, stdin=[given], timeout=TIME_LIMIT)
         result = json.loads(output)
     except TimeoutError:
         return Answer(reason="it did not answer in time")

@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import Address, JobHost
-from kairos_core.kubernetes.api_requests import open_request
+from kairos_core.kubernetes.api_requests import MAX_ANSWER, exchange
+from kairos_core.kubernetes.connections import Server
 from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.etcd.space import Space
 from kairos_sdk.datastore.grpc import RefusedError, call, encode, integers, parts, tls_context
@@ -87,9 +88,10 @@ class EtcdMember:
         return self._quota or DEFAULT_QUOTA
 
     async def _quota_at(self, host: str, port: int) -> int | None:
-        request = open_request(Address(host, port), "GET /metrics", self._context("http/1.1"), {})
-        async with asyncio.timeout(TIMEOUT), request as (_, reader):
-            async for line in reader:
+        server = Server(Address(host, port), self._context("http/1.1"))
+        request = exchange(server, "GET /metrics", {"Connection": "close"})  # the next request has another context
+        async with asyncio.timeout(TIMEOUT), request as (_, connection):
+            async for line in connection.lines(MAX_ANSWER):
                 if found := _QUOTA.match(line):
                     return int(float(found[1])) or DEFAULT_QUOTA
         return None

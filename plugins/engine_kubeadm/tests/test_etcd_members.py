@@ -1,0 +1,48 @@
+"""Members are removed through etcd's JSON gateway, which sends its answers in chunks."""
+
+import asyncio
+import json
+import re
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from kairos_engine_kubeadm import etcd
+
+from kairos_core import EngineError
+
+MEMBERS = {"members": [{"ID": "7", "name": "one"}, {"ID": "8", "name": "two"}]}
+DISK = SimpleNamespace(path=Path)
+
+
+@asynccontextmanager
+async def gateway(monkeypatch, *answers):
+    """Give these answers in turn, without TLS. Provide the path and the body of each request."""
+    requests = []
+
+    async def handle(reader, writer):
+        with closing(writer):
+            head = await reader.readuntil(b"\r\n\r\n")
+            body = await reader.readexactly(int(re.search(rb"Content-Length: (\d+)", head)[1]))
+            status, answer = answers[len(requests)]
+            requests.append((head.split()[1].decode(), json.loads(body)))
+            chunks = "".join(f"1\r\n{each}\r\n" for each in json.dumps(answer))
+            writer.write(f"HTTP/1.1 {status} x\r\nTransfer-Encoding: chunked\r\n\r\n{chunks}0\r\n\r\n".encode())
+
+    async with await asyncio.start_server(handle, "127.0.0.1", 0) as server:
+        monkeypatch.setattr(etcd, "CLIENT_PORT", server.sockets[0].getsockname()[1])
+        monkeypatch.setattr(etcd.TlsFiles, "context", lambda _: None)
+        yield requests
+
+
+async def test_only_the_named_member_is_removed(monkeypatch):
+    async with gateway(monkeypatch, (200, MEMBERS), (200, {})) as requests:
+        await etcd.remove_member(DISK, ["127.0.0.1"], "two")
+    assert requests == [("/v3/cluster/member/list", {}), ("/v3/cluster/member/remove", {"ID": "8"})]
+
+
+async def test_a_refusal_is_an_error_with_its_reason(monkeypatch):
+    async with gateway(monkeypatch, (200, MEMBERS), (503, {"message": "unhealthy cluster"})):
+        with pytest.raises(EngineError, match=r"127\.0\.0\.1: unhealthy cluster"):
+            await etcd.remove_member(DISK, ["127.0.0.1"], "two")
