@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 from kairos_core.errors import ControlError, TransportError, UnknownServiceError
 
-__all__ = ["OperationError", "OutageError", "UnknownServiceError", "disk_errors", "is_outage"]
+__all__ = ["OperationError"]
 
 
 class OperationError(ControlError):

@@ -32,7 +32,7 @@ class Spec:
     """Returns a new random token. None: clusters begin with `cluster_token`."""
     site: str = ""
     """The machine's site, if configured. Masters are chosen from one site if possible."""
-    is_metered: bool = field(default=False, kw_only=True)
+    is_metered: bool = False
     """Whether the machine is on a link that is paid by volume."""
     outage: float = 300.0
     """Seconds without a ready master after which this node supports a single member's request for a new generation. A
@@ -40,9 +40,9 @@ class Spec:
     patience: float = 300.0
     """Seconds of silence after which a master counts as lost and is replaced. A higher value leaves the control plane
     degraded for longer; a lower one may replace a master that is only rebooting."""
-    awaits_restore: bool = field(default=False, kw_only=True)
+    awaits_restore: bool = False
     """Whether the first generation has no cluster of its own. See `Terms.awaits_restore`."""
-    uses_vpn: bool = field(default=False, kw_only=True)
+    uses_vpn: bool = False
     """Whether Kubernetes runs over the VPN."""
 
 

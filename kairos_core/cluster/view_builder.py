@@ -11,7 +11,7 @@ times a second. It returns the same view as `read_view`, which parses all entrie
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from ipaddress import ip_network
 from typing import Any
 
@@ -65,9 +65,9 @@ class Electorate:
     quorum: int = 1
     masters: frozenset[PeerId] = frozenset()
     mandate: OrderedState | None = None
-    cluster: Decision | None = field(default=None, kw_only=True)  # the one that this node follows
-    is_running: bool = field(default=False, kw_only=True)  # that cluster runs on this node
-    history: frozenset[str] = field(default=frozenset(), kw_only=True)  # a vote must replace one of these, if any
+    cluster: Decision | None = None  # the one that this node follows
+    is_running: bool = False  # that cluster runs on this node
+    history: frozenset[str] = frozenset()  # a vote must replace one of these, if any
 
     @property
     def cluster_id(self) -> str:

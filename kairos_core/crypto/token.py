@@ -87,11 +87,11 @@ class Terms:
     operator: PeerId | None = None
     secrets: tuple[bytes, ...] = field(default=(), repr=False)
     approve: bool = False
-    subnet: str = field(default="", kw_only=True)
+    subnet: str = ""
     """The VPN's address pool, for a bridge that has only the token. Nodes and the checksum ignore it."""
-    rebuilds: str = field(default="", kw_only=True)
+    rebuilds: str = ""
     """Names the cluster that this network was made to rebuild, for `kairos restore`. They ignore it too."""
-    awaits_restore: bool = field(default=False, kw_only=True)
+    awaits_restore: bool = False
     """Keeps that network from starting an empty cluster, which would connect to the old cluster's external database."""
 
     @property

@@ -8,7 +8,7 @@ too.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
@@ -45,7 +45,7 @@ class KnownMember:
     is_new: bool = False  # no rotation or admission has named it yet
     can_follow: bool = True  # as far as is known, it trusts this operator key
     has_secret: bool = False
-    network_id: str = field(default="", kw_only=True)  # its cluster; empty if the stored list does not say
+    network_id: str = ""  # its cluster; empty if the stored list does not say
 
 
 class KnownMembers:

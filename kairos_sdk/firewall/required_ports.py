@@ -39,9 +39,9 @@ class RequiredPorts:
     interface: str = ""
     inside: tuple[str, ...] = ()
     networks: tuple[str, ...] = ()
-    member: str = field(default="", kw_only=True)  # a sample address of another node on that interface
-    for_nodes: tuple[str, ...] = field(default=(), kw_only=True, compare=False)
-    api: tuple[str, ...] = field(default=(), kw_only=True, compare=False)
+    member: str = ""  # a sample address of another node on that interface
+    for_nodes: tuple[str, ...] = field(default=(), compare=False)
+    api: tuple[str, ...] = field(default=(), compare=False)
 
 
 def openings_of(peers: Sequence[str], previews: Sequence[tuple[NodePlan, Preview]]) -> RequiredPorts:

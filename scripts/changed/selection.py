@@ -26,6 +26,7 @@ CHECKS = (
     "tests/test_linux.py",
     "tests/test_plugin_how_to.py",
     "tests/test_plugin_names.py",
+    "tests/test_public_names.py",
     "tests/test_reference_docs.py",
     "tests/test_remedies.py",
     "tests/test_secrets.py",
@@ -43,6 +44,7 @@ DOCS_CHECKS = (
     "tests/test_docs.py",
     "tests/test_install_advice.py",
     "tests/test_manual.py",
+    "tests/test_public_names.py",
     "tests/test_reference_docs.py",
     "tests/cli/test_flags.py",
 )

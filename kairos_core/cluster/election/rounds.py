@@ -6,7 +6,7 @@ Waiting for the network to settle makes a good choice likely. `paxos` guarantees
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Any
 
@@ -75,7 +75,7 @@ class Election:
     phase: Phase = Phase.DECIDING
     message: str = ""
     wake_at: float = float("inf")
-    needed: int = field(default=0, kw_only=True)  # the number of nodes that it waits for, or 0
+    needed: int = 0  # the number of nodes that it waits for, or 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class Wait:
 
     until: float
     reason: str
-    is_for_ledger: bool = field(default=False, kw_only=True)
+    is_for_ledger: bool = False
     """True if the members have answered, and only their ledger entries may be missing."""
 
 
@@ -94,9 +94,9 @@ class Moment:
 
     now: float
     draw: Callable[[], float]
-    awake_since: float = field(default=-inf, kw_only=True)
+    awake_since: float = -inf
     """The end of this node's last freeze or suspend."""
-    wait: Wait | None = field(default=None, kw_only=True)
+    wait: Wait | None = None
     """Delays the first election, because the expected members may have a cluster already."""
 
 

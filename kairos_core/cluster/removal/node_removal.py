@@ -49,7 +49,7 @@ class NodeRemoval:
     """True if Kubernetes has stopped on the node."""
     is_revoked: bool = False
     """True if the node is revoked. It may register again, so its removal is repeated."""
-    is_offline: bool = field(default=False, kw_only=True, compare=False)
+    is_offline: bool = field(default=False, compare=False)
     """True if the machine's agent does not answer. Its kubelet may still run."""
 
 

@@ -27,8 +27,8 @@ class SimulatedDisk:
     orders: list[bytes] = field(default_factory=list, repr=False)
     roll: Mapping[str, Any] | None = None
     has_kubernetes: bool = False
-    datastore: str | None = field(default=None, kw_only=True)  # the control plane's data; see `datastore_of`
-    is_api_stopped: bool = field(default=False, kw_only=True)  # the API server does not start with the machine
+    datastore: str | None = None  # the control plane's data; see `datastore_of`
+    is_api_stopped: bool = False  # the API server does not start with the machine
     _previous: DurableState | None = None
     _young: deque[tuple[float, Place, bytes | None]] = field(default_factory=deque, repr=False)  # with the old bytes
 

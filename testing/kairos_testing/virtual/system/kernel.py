@@ -64,8 +64,8 @@ class Computer:
     stopped: list[Thread] | None = None  # while it is frozen: the threads that are due
     blocked: frozenset[str] = frozenset()  # addresses
     full: tuple[str, ...] = ()  # directories without free space
-    fsync_time: float = field(default=0.0, kw_only=True)
-    cpu: str = field(default="x86_64", kw_only=True)
+    fsync_time: float = 0.0
+    cpu: str = "x86_64"
     ports: dict[tuple[int, int], Any] = field(default_factory=dict)  # sockets, by their type and port
 
 
