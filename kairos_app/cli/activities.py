@@ -37,7 +37,7 @@ def warn_of_activities(
         status = client.status()
     except KairosError:  # a warning must not stop the command, which reports an unreachable agent itself
         return
-    found = [each for each in status.get("activities", ()) if each["kind"] != except_kind and not is_replaced(each)]
+    found = [each for each in status["activities"] if each["kind"] != except_kind and not is_replaced(each)]
     if machines is not None:
         peers = set(map(str, machines))
         found = [each for each in found if peers.intersection(each["machines"])]

@@ -55,7 +55,7 @@ def describe_plugins() -> dict[str, object]:
 def agreed_plugins(inventories: Iterable[Any], key: str) -> frozenset[str]:
     """Return the names that all these inventories have under a key. Those that list no plugins do not count.
 
-    Only agents that run an archive newer than 0.5.0 list them.
+    Only agents that run an archive list them.
     """
     listing = [each for each in inventories if isinstance(each, dict) and each.get("plugins")]
     lists = [each[key] if isinstance(each.get(key), list) else [] for each in listing]

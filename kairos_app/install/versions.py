@@ -1,6 +1,6 @@
 """Manages the Kairos versions that were installed from self-contained archives, and switches between them.
 
-    /opt/kairos/0.2.0-1a2b3c4d5e6f/   an unpacked archive ("tree"), named after its file BUILD; not modified in use
+    /opt/kairos/0.8.0-1a2b3c4d5e6f/   an unpacked archive ("tree"), named after its file BUILD; not modified in use
     /opt/kairos/current, previous     links to two of the trees, each replaced by one rename
     /opt/kairos/plugins/              third-party plugins, for all versions
 

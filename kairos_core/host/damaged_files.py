@@ -6,7 +6,7 @@ set aside, and replaced by its second copy. Without a copy it is missing from th
 Only bytes that no version of Kairos writes count as damage. A well-formed file with unknown content may come from a
 newer version, and a read error may pass, so both are left to the caller. Never use this module for the user's files.
 
-    .NAME.fallback         beside the file: its second copy. Earlier versions take it for a draft, and purge it too
+    .NAME.fallback         beside the file: its second copy.
     NAME.kairos-damaged    in the state directory: the last damaged content of a file
 """
 

@@ -89,7 +89,7 @@ class Directory:
         with disk_errors(f"read {what}"):
             try:
                 yield
-            except PermissionError:  # Kairos 0.4.0 wrote files that only their owner can read
+            except PermissionError:  # a stored copy may have files that only their owner can read
                 raise OperationError(
                     f"cannot read {what}: Permission denied. Check that this user may open that directory. To make "
                     f"the encrypted files readable: sudo chmod -R a+rX {shlex.quote(str(self._root))}/cluster-*"

@@ -87,17 +87,17 @@ def node_lines(client: ApiClient, removal: Removal, volumes: str = "leave its lo
 
 
 def remaining_masters(removal: Removal) -> Iterator[str]:
-    """Yield the plan's warning if etcd has two members without the machine. Older agents do not count them."""
-    if removal["is_etcd_member"] and removal.get("other_etcd_members") == 2:
+    """Yield the plan's warning if etcd has two members without the machine."""
+    if removal["is_etcd_member"] and removal["other_etcd_members"] == 2:
         yield "  - leave two masters. Until there is a third, the Kubernetes API stops if either one fails"
         yield "    One master is safer than two. To get to one or to three, run afterwards: kairos doctor"
 
 
 def belongings(removal: Removal) -> Iterator[str]:
-    """Yield the plan's lines about a machine's guests and old data. Agents of older versions report neither."""
-    if guests := removal.get("guests"):
+    """Yield the plan's lines about a machine's guests and old data."""
+    if guests := removal["guests"]:
         yield f"  - end the VPN access of its guests: {', '.join(guests)}"
-    if paths := removal.get("set_aside"):
+    if paths := removal["set_aside"]:
         yield f"  - erase the control plane data that was set aside on it: {', '.join(paths)}"
 
 
@@ -120,6 +120,6 @@ def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
 
 
 def confirm_on_terminal(question: str, *, yes: bool) -> None:
-    """Ask like `confirm`, but only on a terminal: released scripts run the command without `--yes`."""
+    """Ask like `confirm`, but only on a terminal: scripts may run the command without `--yes`."""
     if sys.stdin is not None and sys.stdin.isatty() and sys.stderr.isatty():
         confirm(question, yes=yes)

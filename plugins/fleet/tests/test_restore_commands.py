@@ -32,7 +32,7 @@ class FakeApi:
         return Contact.CURRENT
 
     def status(self):
-        return self.get("status")
+        return {"activities": [], **self.get("status")}
 
     def get(self, *route):
         if route == ("rollouts",):

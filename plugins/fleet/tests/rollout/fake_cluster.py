@@ -85,7 +85,7 @@ class Cluster:
         return Contact.CURRENT
 
     def status(self):
-        return self.get("status")
+        return {**self.get("status"), "activities": []}
 
     def get(self, route):
         if route == "orders":
