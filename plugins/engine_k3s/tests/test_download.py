@@ -202,6 +202,13 @@ def test_an_invalid_or_looping_redirect_is_an_error(target: str, releases: Relea
     assert "hidden-word" not in str(caught.value)
 
 
+def test_a_text_that_powershell_wrote_is_decoded(releases: Releases) -> None:
+    releases.files |= {"/text": "hello".encode("utf-16"), "/binary": b"ab\xff"}
+    assert downloader().text(f"{releases.url}/text", ADVICE) == "hello"
+    with pytest.raises(EngineError, match="/binary is not UTF-8 text"):
+        downloader().text(f"{releases.url}/binary", ADVICE)
+
+
 def test_a_404_fails_without_a_retry(releases: Releases, part: Path) -> None:
     with pytest.raises(EngineError, match=r"cannot fetch .*/none: 404 Not Found\. Check the settings\."):
         downloader().file(f"{releases.url}/none", part, DIGEST, ADVICE)
