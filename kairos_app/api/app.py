@@ -155,7 +155,7 @@ class _Endpoint:
         operation = self.methods["GET" if request.method == "HEAD" else request.method]
         caller = sign_in.identify(self.guard.sessions, request, operation)
         if not caller.is_local and caller.grant is None:
-            self.guard.check_token(operation, request.headers)
+            self.guard.check_token(operation, request)
         call = Call(
             self.control,
             {name: _unquote(text) for name, text in request.path_params.items()},

@@ -1,9 +1,8 @@
 """Access control for the HTTP API. Unix socket clients may do everything; TCP clients must pass the checks below.
 
 A web page that the administrator visits can reach 127.0.0.1, by DNS rebinding (detected by the Host header) or by
-cross-site requests (detected by Origin and Sec-Fetch-Site). Another user of this machine can connect too, so writes and
-reads of secrets need the bearer token, which only the agent's user can read. If the API listens beyond loopback, other
-machines can connect, so all reads need the token too.
+cross-site requests (detected by Origin and Sec-Fetch-Site). Other users and machines can connect too, so they need the
+bearer token, which only the agent's user can read. That user may read without it over loopback, except for secrets.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from starlette.requests import Request
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from kairos_app.api.route import Refusal, Route, error_response
-from kairos_app.api.sessions import Sessions
+from kairos_app.api.sessions import Sessions, is_own_user
 from kairos_core.model import Address
 from kairos_core.system import is_root
 
@@ -70,15 +69,18 @@ class Authenticator:
                 return True
         return name in self.hosts
 
-    def check_token(self, operation: Route, headers: Headers) -> None:
-        """Require the bearer token if the route needs it. Raises Refusal (401)."""
-        if (self.open_reads or operation.is_static) and not operation.needs_token:
-            return
-        scheme, _, token = headers.get("authorization", "").partition(" ")
+    def check_token(self, operation: Route, request: Request) -> None:
+        """Require the bearer token if the route or the client needs it. Raises Refusal (401)."""
+        scheme, _, token = request.headers.get("authorization", "").partition(" ")
         # compare_digest takes constant time, and accepts non-ASCII text only as bytes
         if scheme.lower() == "bearer" and hmac.compare_digest(token.strip().encode(), self.token.encode()):
             return
-        what = "this is a secret" if operation.is_secret else f"{operation.method} may change the cluster"
+        if operation.needs_token:
+            what = "this is a secret" if operation.is_secret else f"{operation.method} may change the cluster"
+        elif operation.is_static or (self.open_reads and is_own_user(request.client, request.scope.get("server"))):
+            return
+        else:
+            what = "this may come from another user"
         advice = f"send 'Authorization: Bearer TOKEN' with the content of {self.token_file}, or use the unix socket"
         message = f"{what}: over TCP it needs the API token"
         raise Refusal(401, "token_needed", message, advice, command=self._token_command())

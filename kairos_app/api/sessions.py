@@ -104,6 +104,13 @@ def sudo_or_own_uid() -> int:
     return int(caller) if is_root() and caller.isdecimal() else user_id()
 
 
+def is_own_user(client: tuple[str, int] | None, server: tuple[str, int] | None) -> bool:
+    """Return True if a TCP connection comes from this process' user, from the user of its sudo, or from root."""
+    if client is None or server is None:
+        return False
+    return socket_owner(client[:2], server[:2]) in (user_id(), sudo_or_own_uid(), 0)
+
+
 def _digest(secret: str) -> bytes:
     """Hash a secret, so that the duration of a lookup reveals nothing about the valid secrets."""
     return hashlib.sha256(secret.encode()).digest()

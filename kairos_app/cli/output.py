@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import stat
 import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext, redirect_stdout, suppress
@@ -101,6 +102,13 @@ def print_result(value: Any, text: str, *, as_json: bool) -> None:
     click.echo(json.dumps(value, indent=2) if as_json else text)
 
 
+def make_stdout_private() -> None:
+    """Call this before printing a secret. If standard output is a file, the shell has made it readable by others."""
+    with suppress(OSError):
+        if sys.platform != "win32" and stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
+            os.fchmod(sys.stdout.fileno(), 0o600)
+
+
 def print_or_save(text: str, file: Path | None, *, is_secret: bool) -> None:
     """Print text, or write it to the file of an option --output. Raises ControlError.
 
@@ -109,6 +117,8 @@ def print_or_save(text: str, file: Path | None, *, is_secret: bool) -> None:
     from kairos_core.system.files import open_private
 
     if file is None:
+        if is_secret:
+            make_stdout_private()
         click.echo(text, nl=False)
         return
     try:

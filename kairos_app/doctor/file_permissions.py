@@ -1,4 +1,4 @@
-"""Finds world-readable configuration files that contain a secret, for all commands that warn about such files.
+"""Finds world-readable configuration files that contain a secret, and takes that access away.
 
 A value counts as a secret by its name or its format, as in `redaction`. Being hidden in a repr is not enough, since
 most environment variables and arguments are harmless.
@@ -10,6 +10,7 @@ import dataclasses
 import shlex
 import stat
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -29,6 +30,15 @@ _MAX_LISTED = 4
 def public_documents(documents: Iterable[Document]) -> list[Document]:
     """Return the files whose mode is world-readable. The permissions of their parent directories are ignored."""
     return [(name, text) for name, text in documents if _is_public(Path(name))]
+
+
+def make_private(documents: Iterable[Document], config: Config) -> None:
+    """Remove other users' access to each file that holds a secret. Where that fails, `secrecy` reports the file."""
+    secrets = secret_settings(config)
+    for name, text in public_documents(documents):
+        if _settings_in(text, secrets):
+            with suppress(OSError):
+                Path(name).chmod(Path(name).stat().st_mode & ~stat.S_IRWXO)
 
 
 def secrecy(public: Iterable[Document], config: Config) -> Finding:

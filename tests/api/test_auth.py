@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from starlette.datastructures import Headers
+from starlette.requests import Request
 
 from kairos_app.api import app, connection
 from kairos_app.api.auth import MAX_REQUEST_BODY, Authenticator, host_name, make_guard
@@ -116,8 +117,9 @@ def test_reading_requires_the_api_token_on_a_non_loopback_listener() -> None:
         assert guard.open_reads is is_open
         if not is_open:
             with pytest.raises(Refusal):
-                guard.check_token(operation, Headers())
-            guard.check_token(operation, Headers({"authorization": f"bearer {guard.token}"}))
+                guard.check_token(operation, Request({"type": "http", "headers": []}))
+            headers = [(b"authorization", f"bearer {guard.token}".encode())]
+            guard.check_token(operation, Request({"type": "http", "headers": headers}))
 
 
 def test_configured_names_and_the_bound_address_are_accepted_as_hosts() -> None:

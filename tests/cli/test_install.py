@@ -117,15 +117,12 @@ def test_kairos_install_rejects_a_configuration_that_kairos_start_would_reject(
     assert service_files(image) == {}
 
 
-def test_install_warns_about_a_world_readable_token(image: Path) -> None:
+def test_install_keeps_other_users_from_reading_the_token(image: Path) -> None:
     file = image / "etc/kairos/kairos.yaml"
-    assert "every user can read" not in run("install", "--root", str(image)).stderr
     file.chmod(0o644)
     result = run("install", "--root", str(image))
-    assert (
-        f"Warning: {file} holds p2p.network_token, and every user can read it. To fix it: chmod 600 {file}"
-        in result.stderr
-    )
+    assert file.stat().st_mode & 0o777 == 0o640
+    assert "every user can read" not in result.stderr
     assert TOKEN not in result.output
 
 
@@ -143,12 +140,13 @@ def _doctor_findings(file: Path, *checks: str) -> list[tuple[str, str]]:
         (0o644, "k3s: {env: {K3S_TOKEN: hush-hush}, args: ['--agent-token hush-hush-too']}\n", True),
     ],
 )
-def test_install_and_doctor_give_the_same_warning_about_a_world_readable_file(
-    image: Path, mode: int, more: str, is_warned: bool
+def test_install_and_doctor_give_the_same_warning_about_a_readable_file_on_a_read_only_disk(
+    image: Path, monkeypatch: pytest.MonkeyPatch, mode: int, more: str, is_warned: bool
 ) -> None:
     file = image / "etc/kairos/kairos.yaml"
     file.write_text(file.read_text() + more)
     file.chmod(mode)
+    monkeypatch.setattr("kairos_app.cli.agent.install.make_private", lambda *_: None)
     [(message, remedy)] = _doctor_findings(file, "secrecy")
     stderr = run("install", "--root", str(image)).stderr
     assert (f"Warning: {message}. To fix it: {remedy}\n" in stderr) is is_warned

@@ -11,7 +11,7 @@ import yaml
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import print_json, printable
+from kairos_app.cli.output import make_stdout_private, print_json, printable
 from kairos_core.yaml.verbatim import dump_yaml
 
 
@@ -42,6 +42,7 @@ def config(as_json: bool, api: str | None) -> None:
             {"targets": [each["target"]], "labels": {"instance": each["name"]}} for each in machines if each["target"]
         ],
     }
+    make_stdout_private()
     _print({"rule_files": ["kairos-alerts.yml"], "scrape_configs": [job]}, as_json)
 
 
@@ -51,6 +52,7 @@ def config(as_json: bool, api: str | None) -> None:
 def token(as_json: bool, api: str | None) -> None:
     """Print the read-only bearer token for /metrics."""
     value = ApiClient(api).get("prometheus")["token"]
+    make_stdout_private()
     if as_json:
         print_json({"token": value})
     else:

@@ -16,7 +16,7 @@ from kairos_app.cli.plugins.plugin_commands import find_plugin_command
 from kairos_app.cli.token import GET_KUBECONFIG
 from kairos_app.doctor.config_check import check_config, check_plugins
 from kairos_app.doctor.config_summary import summarize_config
-from kairos_app.doctor.file_permissions import Document, public_documents, secrecy
+from kairos_app.doctor.file_permissions import Document, make_private, public_documents, secrecy
 from kairos_app.doctor.host_checks import examine_foreign_kubernetes, examine_service, possible_previews
 from kairos_app.doctor.kairos_image import examine_image, lasting_directory
 from kairos_app.doctor.plugin_settings import as_the_agent
@@ -169,6 +169,7 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str, state: P
         if warning not in config.mistakes:  # they are among the obstacles
             _warn(warning)
     network_block(config)
+    make_private(documents, config)
     finding = secrecy(public_documents(documents), config)
     if finding.verdict is Severity.WRONG:
         _warn(f"{finding.message}. To fix it: {finding.remedy}")

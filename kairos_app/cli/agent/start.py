@@ -71,19 +71,27 @@ def _use_one_arena() -> None:
 
 
 def _agent_config(paths: Sequence[Path], plugins: PluginRegistry, state: Path) -> Config:
+    from kairos_app.doctor.file_permissions import make_private
     from kairos_app.install.agent_config import agent_config
     from kairos_core.host.files import read_documents
 
-    return agent_config(read_documents(paths), plugins, state)
+    documents = read_documents(paths)
+    config = agent_config(documents, plugins, state)
+    make_private(documents, config)
+    return config
 
 
 def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, allow_missing: bool = False) -> Config:
     """Parse the files of a bridge. For `allow_missing`, see `parse_with_plugins`. Raises ConfigError."""
 
     def read() -> Config:
+        from kairos_app.doctor.file_permissions import make_private
         from kairos_core.registry.configuration import parse_with_plugins
 
-        return parse_with_plugins(documents(), plugins, allow_missing=allow_missing)
+        files = documents()
+        config = parse_with_plugins(files, plugins, allow_missing=allow_missing)
+        make_private(files, config)
+        return config
 
     return _in_child_process(read)
 

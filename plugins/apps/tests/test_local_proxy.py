@@ -166,6 +166,15 @@ async def test_the_main_host_also_has_the_names_of_the_loopback_address(cluster,
     assert "Host: shop.kairos" in await cluster.curl(f"http://{name}:{cluster.proxy.port}")
 
 
+async def test_another_user_of_the_computer_gets_no_answer(cluster, monkeypatch):
+    monkeypatch.setattr("kairos_app.api.sessions.socket_owner", lambda *_: 61235)
+    reader, writer = await asyncio.open_connection("127.0.0.1", cluster.proxy.port)
+    with suppress(ConnectionResetError):
+        assert await reader.read() == b""
+    writer.close()
+    assert cluster.dialed == []
+
+
 async def test_one_connection_carries_requests_for_several_hosts(cluster):
     proxy = f"http://127.0.0.1:{cluster.proxy.port}"
     seen = await cluster.curl("-x", proxy, "-w", "%{num_connects}\n", "http://{a,a,b}.teams.kairos/")

@@ -14,7 +14,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.api.sessions import sudo_or_own_uid
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, make_stdout_private, print_json, printable
 from kairos_app.cli.progress import WholeSeconds
 from kairos_core import ControlError, GuestAccess
 from kairos_core.cluster.machine_lookup import MachineNames, match_machines
@@ -260,6 +260,8 @@ def _print_config(answer: dict[str, Any], private_key: str | None, output: Path 
     if output is not None:
         _write(output, text)
         click.echo(f"The configuration of the WireGuard guest {answer['name']} is in {output}.", err=True)
+    else:
+        make_stdout_private()
     if as_json:
         print_json(answer if output is not None else {**answer, "file": text})
     elif output is None:

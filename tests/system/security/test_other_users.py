@@ -1,4 +1,7 @@
-"""Commands do not use a socket, a port or a directory of another local user, unless --api names it."""
+"""Commands do not use a socket, a port or a directory of another local user, unless --api names it.
+
+Nor does the API answer such a user.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +24,7 @@ from kairos_app.api.socket_owner import listener_owner
 from kairos_core.system.files import make_private_directory
 from kairos_sdk.system import directories
 from kairos_testing.macos import MACOS
+from kairos_testing.served import served_node
 
 pytestmark = pytest.mark.system
 
@@ -144,3 +148,17 @@ def test_no_bridge_is_searched_in_another_users_directory(monkeypatch: pytest.Mo
         (tmp_path / name / "api.sock").touch()
     os.chown(tmp_path / "kairos-theirs", OTHER, OTHER)
     assert agent_address.bridge_sockets({"XDG_RUNTIME_DIR": str(tmp_path)}) == [tmp_path / "kairos-mine/api.sock"]
+
+
+@pytest.mark.parametrize(("user", "sudo_user", "status"), [(0, "", 200), (OTHER, "", 401), (OTHER, str(OTHER), 200)])
+def test_the_api_lets_no_other_user_read(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, user: int, sudo_user: str, status: int
+) -> None:
+    monkeypatch.setenv("SUDO_UID", sudo_user)
+    with served_node(tmp_path) as node:
+        with as_user(user):
+            client = socket.socket()
+        with client:
+            client.connect(("127.0.0.1", node.port))
+            client.sendall(b"GET /api/v1/machines HTTP/1.0\r\nHost: localhost\r\n\r\n")
+            assert int(client.recv(100).split()[1]) == status

@@ -18,6 +18,7 @@ from http import HTTPStatus
 
 import h11
 
+from kairos_app.api.sessions import is_own_user
 from kairos_apps.proxy.messages import (
     FAILURES,
     HttpConnection,
@@ -109,7 +110,8 @@ class LocalProxy:
         return [LOCAL_PORTS[(first + step) % len(LOCAL_PORTS)] for step in range(1 + SPARE_PORTS)]
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        if len(self._connections) >= MAX_CONNECTIONS:
+        is_allowed = is_own_user(writer.get_extra_info("peername"), writer.get_extra_info("sockname"))
+        if not is_allowed or len(self._connections) >= MAX_CONNECTIONS:
             writer.transport.abort()
             return
         writer.transport.set_write_buffer_limits(high=0)  # after `drain`, the kernel has it all
