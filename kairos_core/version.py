@@ -3,9 +3,12 @@
 import os
 import re
 
-__all__ = ["__version__", "commit", "is_older", "release_order", "version_numbers"]
+__all__ = ["MINIMUM_VERSION", "__version__", "commit", "is_older", "release_order", "version_numbers"]
 
 __version__ = "0.8.0"
+
+MINIMUM_VERSION = "0.8.0"
+"""The oldest Kairos whose agents, bridges and commands work with this one. The stored data of all releases opens."""
 
 _PACKAGE = os.path.dirname(os.path.abspath(__file__))
 

@@ -33,6 +33,10 @@ class StoppedAgentError(AgentError, InterruptionError):
     """The agent has answered this client before, and now accepts no connection. It may be restarting."""
 
 
+class OldAgentError(AgentError):
+    """The agent or bridge runs a Kairos that is too old for this command."""
+
+
 class LeftError(AgentError):
     """No agent is running, because this machine has left its network."""
 

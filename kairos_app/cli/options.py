@@ -76,12 +76,14 @@ def cluster_option(f: _F) -> _F:
 
 def _prepare_requests(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
     from kairos_app.api.clusters import ClusterNotice
+    from kairos_app.api.minimum_version import with_version_check
     from kairos_app.api.retries import with_retries
 
     notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
     if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts
         context.parent.with_resource(notice.as_current())
         context.parent.with_resource(with_retries())
+        context.parent.with_resource(with_version_check())
     return api
 
 

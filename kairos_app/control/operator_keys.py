@@ -16,9 +16,6 @@ from kairos_core.ledger.buckets import DECISIONS, PEERS
 from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
 from kairos_core.trust.proof import PROOF
 
-_WITHOUT_PROOF = "0.1."
-"""The versions of Kairos that publish no proof, even if they have a key."""
-
 
 def compare_keys(node: Node) -> KeyComparison:
     """Return this node's key, and the members that disagree."""
@@ -63,7 +60,7 @@ def examine_unsigned_change(node: Node) -> Finding | None:
 
 def _difference(node: Node, view: View, peer: PeerId) -> Difference | None:
     entry = node.driver.get(PEERS, str(peer))
-    if entry is None or not isinstance(entry.content, dict) or view.nodes[peer].version.startswith(_WITHOUT_PROOF):
+    if entry is None or not isinstance(entry.content, dict):
         return None
     if node.enrollment is None:
         return Difference.OTHER_KEY if PROOF in entry.content else None

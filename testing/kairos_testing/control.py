@@ -14,6 +14,7 @@ from kairos_core.errors import ControlError
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.transport import Stream
 from kairos_core.model import Finding, PeerId, Role, Severity
+from kairos_core.version import __version__
 
 
 def fake_machine(number: int, role: Role | None = Role.WORKER, *, name: str = "", alive: bool = True) -> MachineStatus:
@@ -30,7 +31,7 @@ def fake_machine(number: int, role: Role | None = Role.WORKER, *, name: str = ""
         message="",
         os="linux",
         arch="amd64",
-        version="0.1.0",
+        version=__version__,
         state=MachineState.READY if alive else MachineState.SILENT,
     )
 

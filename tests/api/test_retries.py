@@ -87,7 +87,7 @@ def test_a_command_goes_on_after_a_slow_or_lost_answer(monkeypatch, fault):
         click.echo(ApiClient(api).get("first"))
         click.echo(ApiClient(api).get("second"))
 
-    with agent("one", fault, "two") as endpoint:
+    with agent("its version", "one", fault, "two") as endpoint:
         result = CliRunner().invoke(main, ["work", "--api", endpoint])
     assert (result.exit_code, result.stdout) == (0, "one\ntwo\n")
     assert "Trying again" in result.stderr

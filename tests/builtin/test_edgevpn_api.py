@@ -9,6 +9,7 @@ import pytest
 
 from kairos_core.agent.traffic import Traffic
 from kairos_core.errors import ControlError
+from kairos_core.version import __version__
 from kairos_testing.control import fake_machine
 from kairos_testing.served import ServedNode
 
@@ -37,7 +38,7 @@ def test_the_machines_route_returns_edgevpn_fields_and_the_real_connection_state
         "OS": "linux",
         "Arch": "amd64",
         "Address": "10.1.0.2",
-        "Version": "0.1.0",
+        "Version": __version__,
         "Connected": True,
         "OnChain": True,
         "Online": True,

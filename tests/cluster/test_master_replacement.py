@@ -269,13 +269,6 @@ def test_a_node_follows_a_master_that_lacks_the_memory_reserve_but_no_other_memb
         assert actions_for(view(D, servers=servers), local(D)).plan.lacks_reserve is expected
 
 
-@pytest.mark.parametrize(("version", "expected"), [("0.6.0", True), ("0.7.0", False), ("0.60.0", False)])
-def test_a_master_from_before_the_memory_reserve_lacks_it(version: str, expected: bool) -> None:
-    seen = view(D)
-    nodes = {peer: replace(each, version=version) for peer, each in seen.nodes.items()}
-    assert actions_for(replace(seen, nodes=nodes), local(D)).plan.lacks_reserve is expected
-
-
 def test_workers_get_the_pod_networks_that_a_master_publishes() -> None:
     ranges = ("10.42.0.0/16", "fd42::/56")
     published = actions_for(view(A), local(A, engine=replace(READY, pod_ranges=ranges))).publish

@@ -14,7 +14,7 @@ import click
 from kairos_app.cli.group import CommandGroup
 from kairos_app.install import activation
 from kairos_app.install.versions import Versions, home_of, running_tree
-from kairos_core.errors import ServiceError
+from kairos_core.errors import ControlError, ServiceError
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False, resolve_path=True)
 
@@ -34,10 +34,31 @@ def run_self_test() -> None:
     from kairos_app.install.plugin_choice import prepare_running_tree
     from kairos_app.install.self_test import self_test
 
+    _refuse_old_cluster()
     prepare_running_tree()
     importlib.invalidate_caches()
     for line in self_test():
         click.echo(line)
+
+
+def _refuse_old_cluster() -> None:
+    """Raise ControlError if this archive is about to replace the agent of a cluster that is too old for it.
+
+    The command that upgrades the cluster may be of an earlier release, which does not know this one's minimum.
+    """
+    from kairos_app.api.client import ApiClient
+    from kairos_app.api.minimum_version import member_versions, refuse_old_versions
+    from kairos_app.cli.bridges.local_agent import AGENT_SOCKET
+
+    tree = running_tree()
+    if tree is None or tree.resolve() == (home_of(tree) / "current").resolve():
+        return
+    try:
+        status = ApiClient(f"unix://{AGENT_SOCKET}", {}).status()
+    except ControlError:  # a new machine has no agent
+        return
+    if status["me"]["kind"] == "node":
+        refuse_old_versions(member_versions(status))
 
 
 @self_group.command()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 from kairos_core.cluster.actions import Actions, Spec
@@ -14,9 +13,6 @@ from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.model import Join, NodePlan, Role
 from kairos_core.settings import SecretStr
-
-_BEFORE_RESERVE = re.compile(r"0\.[0-6]\.")
-"""The versions of Kairos that have no memory reserve."""
 
 
 def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: Join | None) -> Actions:
@@ -56,8 +52,7 @@ def _lacks_reserve(view: View, decision: Decision) -> bool:
     masters = roles.masters(view, decision)
     servers = [each for each in view.servers if each.cluster_id == decision.cluster_id]
     deciding = [each for each in servers if each.peer in masters] or servers
-    versions = (view.nodes[each.peer].version for each in deciding if each.peer in view.nodes)
-    return any(each.lacks_reserve for each in deciding) or any(map(_BEFORE_RESERVE.match, versions))
+    return any(each.lacks_reserve for each in deciding)
 
 
 def _cluster_token(local: LocalState, spec: Spec, decision: Decision) -> SecretStr:

@@ -12,8 +12,10 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from kairos_app.api.agent_address import Endpoint
 from kairos_app.api.client import ApiClient
 from kairos_app.api.clusters import remember_cluster
+from kairos_app.api.minimum_version import check_version
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.api.status import StatusDocument
 from kairos_core import ControlError
@@ -124,6 +126,7 @@ class Bridge:
             self.api = await asyncio.shield(starting)
         finally:
             await asyncio.wait({starting})  # after Ctrl-C, `is_new` must be known
+        check_version(Endpoint.parse(self.api), await self.status())
 
     async def stop(self) -> None:
         """Stop the bridge if it was started on demand. Raises KairosError."""

@@ -41,7 +41,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
-from kairos_deploy.supported_versions import refuse_old_members
+from kairos_deploy.supported_versions import refuse_old_kairos, refuse_old_members
 from kairos_deploy.updates import find_rejection, in_update_order, rejection_error, wait_for_restart
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
@@ -133,6 +133,8 @@ class Deployment:
             await bridge.start()
             await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
+            if any(map(self._gets_other_kairos, self._machines)):
+                await refuse_old_kairos(self._machines, bridge)
             await self._prepare_version(config, bridge, has_cluster=has_cluster)
             await check_ip_versions(self._machines, config, bridge, has_cluster=has_cluster)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config

@@ -10,6 +10,7 @@ import click
 from packaging.utils import canonicalize_name
 
 from kairos_app.install.added_plugins import find_plugins
+from kairos_core.version import MINIMUM_VERSION, is_older
 from kairos_deploy.archives import Archive, describe_archive, find_archive
 from kairos_deploy.machine import Machine, SelfTestError, raise_for
 from kairos_deploy.preflight import UNCHANGED
@@ -51,6 +52,7 @@ class KairosSupply:
         for arch in sorted({machine.facts.arch for machine in machines}):
             try:
                 await self.prepare(arch)
+                _refuse_old(self._archives[arch])
             except DeployError as error:
                 raise_for({machine: error for machine in machines if machine.facts.arch == arch}, UNCHANGED)
 
@@ -103,3 +105,11 @@ class KairosSupply:
                 machine.say(f"warning: also leaving out {name}, which needs one of these plugins")
             archive = await asyncio.to_thread(describe_archive, shipment.path)
             added = shipment.added
+
+
+def _refuse_old(archive: Archive) -> None:
+    if is_older(archive.build, MINIMUM_VERSION):
+        raise DeployError(
+            f"{archive.path.name} is older than Kairos {MINIMUM_VERSION}, the oldest version that works with this one. "
+            "Name a later release with --release, or renew the directory of --from: kairos fetch DIRECTORY"
+        )

@@ -60,6 +60,7 @@ class AgentStatus:
     generation: int = field(default=0, kw_only=True)
     address: str = field(default="", kw_only=True)
     members: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # each node's peer and name
+    versions: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # its name and its Kairos
     activities: tuple[str, ...] = field(default=(), kw_only=True, compare=False)  # the titles of the work in progress
     has_problems: bool = field(default=False, kw_only=True)
     restart: str = field(default="", kw_only=True)  # what this master's restart of Kubernetes does, or waits for
@@ -78,6 +79,7 @@ class AgentStatus:
             nodes = sum(1 for each in status["machines"] if each["alive"] and each["kind"] == "node")
             peer, role, engine, phase, message, cluster_id = (str(value or "") for value in values)
             known = [each for each in status["machines"] if each.get("state") != "removed"]
+            members = [each for each in known if each["kind"] == "node"]
             masters = [each for each in known if str(each.get("role")).startswith("master")]
             lost = tuple(str(each["name"]) for each in masters if not each["alive"])
             activities = status.get("activities") or ()
@@ -96,9 +98,8 @@ class AgentStatus:
                 has_problems=verdict.get("verdict") == "wrong",
                 restart=next((str(each["message"]) for each in restarts), ""),
                 is_engine_settled=status.get("is_engine_settled") is True,
-                members=tuple(
-                    (str(each.get("peer")), str(each.get("name"))) for each in known if each["kind"] == "node"
-                ),
+                versions=tuple((str(each.get("name")), str(each.get("version"))) for each in members),
+                members=tuple((str(each.get("peer")), str(each.get("name"))) for each in members),
             )
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
             return cls()

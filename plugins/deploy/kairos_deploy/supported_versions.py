@@ -1,4 +1,4 @@
-"""Keeps this Kairos away from a cluster that has a version of k3s that it does not support."""
+"""Keeps this Kairos away from a cluster that has a version of Kairos or k3s that it does not support."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from kairos_app.api.minimum_version import member_versions, refuse_old_versions
 from kairos_app.cli.output import printable
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.cluster_plugins import SYNC_TIME
@@ -15,6 +16,15 @@ from kairos_deploy.new_config import k3s_upgrader
 from kairos_deploy.preflight import is_installed
 from kairos_deploy.processes import DeployError
 from kairos_sdk.engine.supported_versions import refusal_of_members
+
+
+async def refuse_old_kairos(machines: Sequence[Machine], bridge: Bridge) -> None:
+    """Raise ControlError if a member's Kairos is too old, even one that is offline or not among the `machines`."""
+    status = await bridge.status()
+    versions = member_versions(status) if status else []
+    for machine in filter(is_installed, machines):  # a bridge that has just started may not know all members yet
+        versions += machine.status.versions or [(machine.name, machine.facts.get("build"))]
+    refuse_old_versions(versions)
 
 
 async def refuse_old_members(machines: Sequence[Machine], bridge: Bridge) -> None:

@@ -1,6 +1,7 @@
 """No command installs or downloads a k3s before 1.31, and `kairos deploy` leaves a cluster with one alone."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -10,9 +11,10 @@ from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.new_config import Choices
 from kairos_deploy.processes import DeployError
 from kairos_deploy.ssh import Connection
-from kairos_deploy.supported_versions import refuse_old_members
+from kairos_deploy.supported_versions import refuse_old_kairos, refuse_old_members
 
 from kairos_app.cli import kairos
+from kairos_core import ControlError
 
 UNSUPPORTED = "v1.30.14+k3s2"
 OLDEST = "v1.31.0+k3s1"
@@ -44,6 +46,26 @@ async def test_an_update_stops_until_every_member_has_a_supported_k3s(named, off
     with pytest.raises(DeployError, match=rf"nothing was changed.*\({old}: {REFUSAL}"):
         await refuse_old_members([node(named)], Bridge(offline))
     await refuse_old_members([node(OLDEST)], Bridge(OLDEST))
+
+
+@pytest.mark.parametrize("source", ["bridge", "agent", "archive"])
+async def test_an_update_stops_until_every_member_has_the_minimum_version_of_kairos(source):
+    async def check(version):
+        def from_(name):
+            return version if name == source else "0.8.0"
+
+        async def status():
+            return {"machines": [{"name": "two", "kind": "node", "alive": False, "version": from_("bridge")}]}
+
+        machine = node(OLDEST)
+        machine.facts = Facts([("has", "service"), ("build", f"{from_('archive')}-abc")])
+        if source != "archive":  # otherwise its agent does not answer
+            machine.status = AgentStatus(peer="1", versions=(("one", "0.8.0"), ("two", from_("agent"))))
+        await refuse_old_kairos([machine], SimpleNamespace(status=status))
+
+    with pytest.raises(ControlError, match=r"nothing was changed.*\((one|two) has 0\.7\.0\)"):
+        await check("0.7.0")
+    await check("0.8.0")
 
 
 async def test_a_k3s_that_is_already_on_a_new_machine_is_not_pinned():

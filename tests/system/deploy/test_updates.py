@@ -17,7 +17,7 @@ async def test_a_misspelt_flag_stops_an_update_at_the_first_machine(site):
     machines = {name: await site.add(name) for name in ("one", "two", "three", "worker")}
     machines["worker"].path("/etc/kairos/own.yaml").write_text("p2p: {role: worker}")
     site.publish_fake_k3s()
-    for name, build in (("release", "0.7.0-a"), ("newer", "0.7.0-b")):
+    for name, build in (("release", "0.8.0-a"), ("newer", "0.8.0-b")):
         shutil.move(write_archive(site.lab.directory / name, f"{build}-linux-{ARCH}").parent, site.file(name))
     await site.sh("kairos deploy --release release --masters 3 one two three worker")
     file = site.file(".config/kairos/kairos.yaml")
@@ -57,5 +57,5 @@ async def test_a_misspelt_flag_stops_an_update_at_the_first_machine(site):
     waiting = next(name for name in others if name != "worker")
     machines[waiting].path("/etc/kairos/own.yaml").write_text("k3s: {args: [--node-label=a=b]}")
     await site.sh(f"kairos deploy --update --release newer {waiting} --timeout 3m")
-    assert (await machines[waiting].run("cat", "/opt/kairos/current/BUILD")).stdout.startswith("0.7.0-b")
+    assert (await machines[waiting].run("cat", "/opt/kairos/current/BUILD")).stdout.startswith("0.8.0-b")
     assert "node-label" not in machines[waiting].path("/var/lib/kairos/working-arguments.json").read_text()

@@ -12,6 +12,7 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
+from kairos_app.api.minimum_version import member_versions, refuse_old_versions
 from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
 from kairos_app.cli.plugins.plugin_commands import archive_for_upgrade
@@ -71,6 +72,7 @@ def agent(
     if len(archives) < len(paths) or len({version_numbers(each.build) for each in paths}) > 1:
         raise FleetError("the archives must have the same version, and a different architecture each")
     client = RolloutClient(ApiClient(api))
+    refuse_old_versions(member_versions(client.api.status()))
     paths, choice = _with_choice(client, paths, options.pop("added", ()), options.pop("without", ()))
     archives = {each.arch: each for each in paths}
     changes = _changes(client, archives)
