@@ -14,6 +14,7 @@ from kairos_app.api.schema import GenerationWish, shape
 from kairos_core.cluster.generations.continuation import Change
 from kairos_core.cluster.machine_lookup import is_peer_id
 from kairos_core.model import PeerId
+from kairos_sdk.backup_keys import token_key_seed
 
 
 @shape(title="Order")
@@ -64,6 +65,13 @@ class ContactShape:
     """Whether a bridge has just exchanged its ledger with a machine. Always true on a node."""
 
     has_contact: bool
+
+
+@shape(title="BackupKey")
+class BackupKeyShape:
+    """The key of the backups from a time without an operator key. `seed` is its secret, in hexadecimal."""
+
+    seed: str
 
 
 @shape(title="ClusterDraft")
@@ -182,6 +190,12 @@ async def _contact(call: Call) -> Response:
     return json_response({"has_contact": await call.control.catch_up()})
 
 
+async def _backup_key(call: Call) -> Response:
+    if (host := call.control.job_host()) is None:
+        raise Refusal(404, "not_found", "this node runs no jobs, so it has no key for backups")
+    return json_response({"seed": token_key_seed(host).hex()})
+
+
 async def _give(call: Call) -> Response:
     refusal = Refusal(400, "bad_body", 'the body must be {"orders": [BASE64, …]}')
     match read_body(call):
@@ -197,6 +211,7 @@ async def _give(call: Call) -> Response:
 
 OPERATIONS = (
     Route("GET", "/api/v1/contact", _contact, "Bring a bridge up to date from a machine", ContactShape),
+    Route("GET", "/api/v1/backup-key", _backup_key, "The key without an operator key", BackupKeyShape, is_secret=True),
     Route("GET", "/api/v1/orders", _orders, "The operator key and the signed orders", OrdersShape),
     Route("PUT", "/api/v1/orders", _give, "Submit signed orders", dict[str, int], SignedOrders),
     Route(

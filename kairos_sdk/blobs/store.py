@@ -55,6 +55,11 @@ class Blob:
             raise ProtocolError(Drop.MALFORMED, "the hash or size of a file is invalid")
 
 
+def disk_size(directory: Path) -> int:
+    """Return the bytes of the disk that has a directory, or that would have it. Raises OSError."""
+    return shutil.disk_usage(_nearest_existing(directory)).total
+
+
 def spare_space(directory: Path, engine: Engine | None = None) -> int:
     """Return the free bytes on a directory's disk, minus a reserve for Kubernetes. The result may be negative."""
     usage = shutil.disk_usage(_nearest_existing(directory))

@@ -6,7 +6,7 @@ Nothing watches Traefik's chart, because Helm changes the Deployment after it.
 from __future__ import annotations
 
 from kairos_failover import placement, spreading
-from kairos_failover.enabling import NAMESPACE
+from kairos_failover.connection import NAMESPACE
 from kairos_failover.spreading import INGRESS
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.text import clean

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from kairos_core import EngineError, Finding
 from kairos_failover import site_dns
-from kairos_failover.enabling import NAMESPACE
+from kairos_failover.connection import NAMESPACE
 from kairos_failover.site_dns import FIELD, SERVICE
 from kairos_sdk.kubernetes.cache import Query
 from kairos_sdk.kubernetes.client import KubernetesClient, Object

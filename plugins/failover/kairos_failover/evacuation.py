@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from functools import partial
 
 from kairos_core import EngineError, JobHost
-from kairos_failover.enabling import connect
+from kairos_failover.connection import connect
 from kairos_failover.events import Event, record
 from kairos_failover.losses import NOT_READY
 from kairos_failover.replaceable import (

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from kairos_core import EngineError
-from kairos_failover.enabling import OWNER
+from kairos_failover.connection import OWNER
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
 logger = logging.getLogger(__name__)

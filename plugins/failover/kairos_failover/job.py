@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -20,19 +19,14 @@ class FailoverJob(Job):
     def __init__(self, settings: FailoverSettings | None = None) -> None:
         self._settings = settings or FailoverSettings()
         self._master: Master | None = None
-        self._started: float | None = None
-        self._unix_started: float | None = None
 
     async def run(self, host: JobHost) -> None:
         if host.is_bridge:
             return
-        if self._started is None:
-            self._started = time.monotonic()
-            self._unix_started = time.time()
         await host.wait_until(lambda: host.kubeconfig)
         from kairos_failover.master import Master  # noqa: PLC0415 - only masters need it
 
-        self._master = Master(host, self._settings, self._started, self._unix_started)
+        self._master = Master(host, self._settings)
         try:
             await self._master.run()
         finally:

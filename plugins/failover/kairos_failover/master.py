@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Sequence
 
 from kairos_core import Finding, JobHost
-from kairos_failover.enabling import Switch
 from kairos_failover.node_monitor import NodeMonitor
 from kairos_failover.settings import FailoverSettings
 from kairos_failover.spreader import Spreader
@@ -14,23 +13,16 @@ from kairos_failover.survey import Surveyor
 
 
 class Master:
-    """Starts when the master is first ready. Its parts keep running while its API server is down.
+    """Starts when the master is first ready. Its parts keep running while its API server is down."""
 
-    `started` is the monotonic time at which the agent started.
-    """
-
-    def __init__(
-        self, host: JobHost, settings: FailoverSettings, started: float, unix_started: float | None = None
-    ) -> None:
-        self._switch = Switch(host, settings, started, unix_started)
-        self._spreader = Spreader(host, self._switch)
-        self._monitor = NodeMonitor(host, self._switch, settings.after)
-        self.surveyor = Surveyor(host, self._switch, self._spreader.obstacles)
+    def __init__(self, host: JobHost, settings: FailoverSettings) -> None:
+        self._spreader = Spreader(host, is_on=settings.enable)
+        self._monitor = NodeMonitor(host, settings.after, is_on=settings.enable)
+        self.surveyor = Surveyor(host, self._spreader.obstacles, is_on=settings.enable)
 
     async def run(self) -> None:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._switch.run())
             tasks.create_task(self._spreader.run())
             tasks.create_task(self._monitor.run())
             tasks.create_task(self.surveyor.run())

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from kairos_core import EngineError, Finding, JobHost, Severity
 from kairos_core.model import Command, Remedy
-from kairos_failover.enabling import OWNER, Switch, connect
+from kairos_failover.connection import OWNER, connect
 from kairos_failover.losses import NOT_READY, NodeView, Silence, observe, suspects
 from kairos_failover.taints import LOST, change_taint, read_renewals, readiness_of, taint_of
 from kairos_sdk.engine.node_conditions import lacks_only_pod_network
@@ -50,9 +50,9 @@ _STATES = Query("Node", _state_of)
 class NodeMonitor:
     """Declares a node lost when it has been silent or not Ready for `after` seconds."""
 
-    def __init__(self, host: JobHost, switch: Switch, after: float) -> None:
+    def __init__(self, host: JobHost, after: float, *, is_on: bool) -> None:
         self._host = host
-        self._switch = switch
+        self._is_on = is_on
         self._after = after
         self._changed = asyncio.Event()
         self._kubeconfig = host.kubeconfig  # the latest one
@@ -65,7 +65,6 @@ class NodeMonitor:
     async def run(self) -> None:
         """Work until cancelled."""
         cache = cache_of(self._host)
-        self._switch.listeners.append(self._changed.set)
         async with (
             follow_nodes(cache, self._changed.set) as records,
             cache.follow(_STATES, lambda _: self._changed.set()) as states,
@@ -117,7 +116,7 @@ class NodeMonitor:
         """Read the Leases that matter, and act on them. Return True if they must be read again without any news."""
         now = time.monotonic()
         self._faults = {each.name: self._faults.get(each.name, now) for each in self._nodes if not each.is_healthy}
-        suspected = suspects(self._nodes, self._faults) if self._switch.is_on else set()
+        suspected = suspects(self._nodes, self._faults) if self._is_on else set()
         for name in self._evacuations.keys() - suspected:
             self._stop_evacuation(name)
         # If another node is suspected for a moment and the majority is missing, the count only pauses.
@@ -172,7 +171,7 @@ class NodeMonitor:
     async def _remove_if_stale(self, name: str, taint: str, renewal: str) -> None:
         if taint != renewal:
             why = "its kubelet is back"
-        elif self._switch.is_on is False and self._lifted.get(name) != taint:
+        elif not self._is_on and self._lifted.get(name) != taint:
             why = "failover is off"
         else:
             return

@@ -153,7 +153,7 @@ def _risk(machine: str, effect: str, remedy: str, *, code: str, subject: str = "
 def _failover_off() -> Finding:
     message = "failover is off, so the pods of a lost machine are replaced only after about six minutes"
     remedy = Remedy(
-        "save `p2p: {failover: {enable: true}}` as failover.yaml. Once all machines are upgraded, run: ",
+        "save `p2p: {failover: {enable: true}}` as failover.yaml. Then run: ",
         Command("kairos apply failover.yaml"),
     )
     return Finding(CHECK, Severity.NOTE, message, remedy, code="failover-off")

@@ -19,7 +19,7 @@ from kairos_core import Finding, Severity
 from kairos_core.model import Command, Remedy
 from kairos_core.version import version_numbers
 from kairos_failover import spreading
-from kairos_failover.enabling import NAMESPACE
+from kairos_failover.connection import NAMESPACE
 from kairos_failover.placement import Layout
 from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.ownership import managers_of

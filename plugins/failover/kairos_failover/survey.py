@@ -13,7 +13,7 @@ from kairos_core import EngineError, Finding, JobHost, Severity
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, Remedy
 from kairos_failover import replaceable
-from kairos_failover.enabling import NAMESPACE, Switch, connect
+from kairos_failover.connection import NAMESPACE, connect
 from kairos_failover.risks import (
     CHECK,
     Backup,
@@ -55,7 +55,7 @@ _CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress
 
 
 _BACKUP_DOUBTS = (
-    *("volume-backups-off", "volume-needs-key", "volume-backup-late", "volume-backup-damaged", "volume-no-copy"),
+    *("volume-backups-off", "volume-backup-late", "volume-backup-damaged", "volume-no-copy"),
     *("volume-copy-failed", "volume-no-machine", "volume-unsupported", "more-volume-problems"),
 )
 """The findings of the plugin `volumes` with which a restore may fail."""
@@ -66,9 +66,9 @@ logger = logging.getLogger(__name__)
 class Surveyor:
     """Answers requests on a master. `obstacles` are those of the spreader."""
 
-    def __init__(self, host: JobHost, switch: Switch, obstacles: Mapping[str, str]) -> None:
+    def __init__(self, host: JobHost, obstacles: Mapping[str, str], *, is_on: bool) -> None:
         self._host = host
-        self._switch = switch
+        self._is_on = is_on
         self._obstacles = obstacles
         self._wanted = asyncio.Event()
         self._done = asyncio.Event()
@@ -80,7 +80,7 @@ class Surveyor:
             await self._wanted.wait()
             began = time.monotonic()
             try:
-                self._result = risks_of(await self._read())
+                self._result = risks_of(await read_cluster(self._host, self._obstacles, is_on=self._is_on))
             except EngineError as error:
                 self._result = str(error)
             except Exception as error:  # any user can write an object, and it must not stop the replacement of pods
@@ -110,11 +110,6 @@ class Surveyor:
         if isinstance(self._result, str):
             raise EngineError(self._result)
         return findings_of(self._result, machine)
-
-    async def _read(self) -> Cluster:
-        if self._switch.is_on is None:
-            raise EngineError("this master does not know yet whether failover is on")
-        return await read_cluster(self._host, self._obstacles, is_on=self._switch.is_on)
 
 
 async def read_cluster(host: JobHost, obstacles: Mapping[str, str], *, is_on: bool) -> Cluster:

@@ -264,7 +264,7 @@ async def test_the_answers_about_a_large_cluster_are_bounded(host, objects):
 
 @asynccontextmanager
 async def surveying(host):
-    surveyor = Surveyor(host, SimpleNamespace(is_on=True), {})
+    surveyor = Surveyor(host, {}, is_on=True)
     task = asyncio.create_task(surveyor.run())
     yield surveyor
     task.cancel()

@@ -47,7 +47,7 @@ async def test_the_field_is_set_while_there_are_several_named_sites(sites, end):
     await sites.create(deployment())
     assert await field_after(sites) == SAME_ZONE
     sites.nodes = sites.nodes[:2] if end == "one site" else sites.nodes
-    sites.switch.is_on = end != "failover off"
+    sites.spreader.is_on = end != "failover off"
     sites.host.me = ONE if end == "only a cloud's zones" else sites.host.me
     assert await field_after(sites) is None
     assert notes(sites) == ""
@@ -62,7 +62,7 @@ async def test_a_users_own_routing_stays(sites):
 async def test_a_field_that_another_manager_has_adopted_is_not_taken_back(sites):
     await sites.create(deployment())
     await sites.settle()
-    sites.switch.is_on = False
+    sites.spreader.is_on = False
     helm = {"manager": "helm", "fieldsV1": {"f:spec": {f"f:{FIELD}": {}}}}
     assert await field_after(sites, metadata={"managedFields": [helm]}) == SAME_ZONE
 

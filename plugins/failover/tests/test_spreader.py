@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_failover import spreader
-from kairos_failover.enabling import OWNER
+from kairos_failover.connection import OWNER
 from kairos_failover.placement import preference_patch, prefers_workers
 from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
 from kairos_failover.spreading import RECORD, has_state, is_count_ours
@@ -64,8 +64,7 @@ class Cluster:
         self.api = api
         self.now = 0.0
         self.nodes = [node("n1"), node("n2")]
-        self.switch = SimpleNamespace(is_on=True, listeners=[])
-        self.spreader = Spreader(host, self.switch)
+        self.spreader = Spreader(host, is_on=True)
 
     async def create(self, *items):
         for each in items:
@@ -162,7 +161,7 @@ async def test_the_count_follows_the_cluster_but_not_a_drain_or_an_outage(cluste
 async def test_turning_failover_off_takes_back_only_its_own_count(cluster):
     await cluster.create(deployment(), deployment("traefik", 2, ["helm"]), chart())
     assert await cluster.settle() == 2
-    cluster.switch.is_on = False
+    cluster.spreader.is_on = False
     assert await cluster.settle() == 1
     assert await cluster.settle("traefik") == 2
 
@@ -248,7 +247,7 @@ async def test_nothing_is_evicted_at_a_bad_time(cluster, case):
     present = deployment(replicas=2)
     present["status"]["updatedReplicas"] -= case == "rollout"
     cluster.host.others = [replace(TWO, alive=case != "offline")]
-    cluster.switch.is_on = case != "off"
+    cluster.spreader.is_on = case != "off"
     first = pod("a", on="n2" if case == "spread" else "n1", ready=str(case != "not ready"))
     await cluster.create(present, first, pod("b"))
     await cluster.settle()
@@ -307,7 +306,7 @@ async def test_pods_leave_the_only_master_and_prefer_workers_while_that_is_neede
     await home.settle()
     assert await home.pods() == ["b"]
     home.set_masters(*([ONE, TWO] if end == "more masters" else [ONE]))
-    home.switch.is_on = end != "failover off"
+    home.spreader.is_on = end != "failover off"
     await home.settle()
     assert not await home.prefers_workers()
 

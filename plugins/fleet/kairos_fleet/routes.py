@@ -68,10 +68,6 @@ async def _verify(call: Call) -> Response:
     return json_response(await fleet.poll(f"verify {body['operation']}", verify))
 
 
-async def _network_key(call: Call) -> Response:
-    return json_response({"seed": (await fleet_of(call.control)).backups.holdings.network_seed.hex()})
-
-
 async def _download(call: Call) -> Response:
     path = (await fleet_of(call.control)).blobs.store.path(_blob(call, 1))
     if not path.is_file():
@@ -306,7 +302,6 @@ ROUTES = (
     Route("POST", "/api/v1/backups", _create, "Take a backup", Document, Document),
     Route("POST", "/api/v1/backups/{id}/fetch", _fetch, "Fetch a backup to this node", Document, Document),
     Route("POST", "/api/v1/backups/{id}/verify", _verify, "Check each copy of a backup", Document, Document),
-    Route("GET", "/api/v1/backup-key", _network_key, "The key without an operator key", Document, is_secret=True),
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
     Route("GET", "/api/v1/fleet/downloads/{peer}", _downloads, "The progress of a machine's downloads", Document),

@@ -11,6 +11,7 @@ from kairos_fleet.keys import set_aside
 from kairos_fleet.restore_requests import Request, Task
 
 from kairos_core import Identity
+from kairos_sdk.backup_keys import token_key
 
 OPERATOR = Identity(b"o" * 32)
 
@@ -54,7 +55,7 @@ async def test_a_former_masters_backups_stay_valid_but_it_signs_no_further_one(n
 
 async def test_backups_that_every_member_opens_expire_with_the_first_one_for_an_operator_key(network) -> None:
     boss, one = await network.with_master("one")
-    shared = Identity(boss.backups.holdings.network_seed).peer_id
+    shared = token_key(boss).peer_id
     await boss.take(recipient=shared), await boss.take(recipient=shared)
     await network.until(lambda: len(one.held()) == 2)
     private = await boss.take()

@@ -9,6 +9,7 @@ import shlex
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from kairos_core import JobHost, KairosError, PeerId
@@ -35,7 +36,7 @@ def volume_activities(host: JobHost) -> Iterator[Activity]:
             with suppress(KairosError, ValueError):  # the order has a newer format
                 yield _directed(host, master, group, row)
     cancelled = orders.cancellations(host)
-    for move in orders.planned_moves(host.signed_values, host.me.cluster):
+    for move in orders.planned_moves(partial(orders.signed_values, host), host.me.cluster):
         if move.id not in restores and move.id not in cancelled:
             with suppress(ValueError):
                 yield from _first_backup(host, move)

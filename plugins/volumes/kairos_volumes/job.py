@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import re
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -40,8 +39,6 @@ class VolumesJob(Job):
     def __init__(self, settings: VolumeSettings | None = None, offsite: OffsiteSettings | None = None) -> None:
         self._settings = settings or VolumeSettings()
         self._offsite = offsite or OffsiteSettings()
-        self._started = time.monotonic()
-        self._unix_started = time.time()
         self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
 
@@ -81,7 +78,7 @@ class VolumesJob(Job):
         if self._parts is None:
             from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
 
-            self._parts = Parts(*self._running, self._settings, self._unix_started, self._started)
+            self._parts = Parts(*self._running, self._settings)
         return self._parts
 
     def examine(self) -> Sequence[Finding]:
@@ -113,7 +110,8 @@ class VolumesJob(Job):
         if self._running is None:
             return ()
         host = self._running[0]
-        if not (host.cluster_entries(RESTORES) or any("/move/" in key for key in host.signed_values(f"{NAME}/"))):
+        orders = host.values(f"{NAME}/") if host.operator is None else host.signed_values(f"{NAME}/")
+        if not (host.cluster_entries(RESTORES) or any("/move/" in key for key in orders)):
             return ()
         from kairos_volumes.activities import volume_activities  # noqa: PLC0415 - most agents never need it
 

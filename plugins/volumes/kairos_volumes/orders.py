@@ -9,6 +9,7 @@ volumes/CLUSTER/move/CLAIM      the fields of `PlannedMove`, while a move takes 
 volumes/CLUSTER/cancel/CLAIM    the ID of a `Restore`, which is cancelled with the others of its group
 
 CLUSTER and CLAIM are hashes of the network ID and of NAMESPACE/NAME, because a key has at most 128 characters.
+Without an operator key, they are stored as `token_orders.py` describes.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
 from kairos_core import JobHost
+from kairos_sdk.backup_keys import token_key
+from kairos_volumes.token_orders import verified
 from kairos_volumes.topics import report_key
 
 VALID = 3600
@@ -194,29 +197,37 @@ def key(network_id: str, kind: str, claim: str = "") -> str:
     return f"volumes/{_short(network_id)}/{kind}" + (f"/{_short(claim)}" if claim else "")
 
 
+def signed_values(host: JobHost, prefix: str) -> Mapping[str, Any]:
+    """Return the orders whose keys start with a prefix, which is removed."""
+    if host.operator is not None:
+        return host.signed_values(prefix)
+    values = host.values(prefix)
+    return verified(token_key(host).peer_id, prefix, values) if values else {}
+
+
 def read(host: JobHost, kind: str, claim: str = "") -> Any:
     """Return the value of an order, or None."""
-    return host.signed_values(key(host.me.cluster, kind, claim)).get("")
+    return signed_values(host, key(host.me.cluster, kind, claim)).get("")
 
 
 def restores(host: JobHost) -> dict[str, Restore]:
     """Return the latest restore order of each claim, by the order's ID. Orders in a newer format are ignored."""
     found = {}
-    for value in host.signed_values(key(host.me.cluster, "restore/")).values():
+    for value in signed_values(host, key(host.me.cluster, "restore/")).values():
         with suppress(TypeError, ValueError, LookupError):
             found[value["id"]] = Restore.from_json(value)
     return found
 
 
-def planned_moves(signed_values: Callable[[str], Mapping[str, Any]], network_id: str) -> list[PlannedMove]:
-    """Return the moves that take their first backup. `signed_values` returns the values whose keys have a prefix."""
-    moves = map(PlannedMove.from_json, signed_values(key(network_id, "move/")).values())
+def planned_moves(values_of: Callable[[str], Mapping[str, Any]], network_id: str) -> list[PlannedMove]:
+    """Return the moves that take their first backup. `values_of` returns the values whose keys have a prefix."""
+    moves = map(PlannedMove.from_json, values_of(key(network_id, "move/")).values())
     return [each for each in moves if each is not None]
 
 
 def cancellations(host: JobHost) -> set[str]:
     """Return the IDs of the orders that the operator has cancelled."""
-    return {str(value) for value in host.signed_values(key(host.me.cluster, "cancel/")).values()}
+    return {str(value) for value in signed_values(host, key(host.me.cluster, "cancel/")).values()}
 
 
 def expirations(host: JobHost, cluster_uid: str) -> dict[str, float]:
@@ -226,7 +237,7 @@ def expirations(host: JobHost, cluster_uid: str) -> dict[str, float]:
     """
     prefix = key(host.me.cluster, "expire/")
     found = {}
-    for name, value in host.signed_values(prefix).items():
+    for name, value in signed_values(host, prefix).items():
         match value:
             case [int(before) | float(before), str(uid)] if uid == cluster_uid:
                 found[prefix + name] = float(before)

@@ -69,15 +69,8 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
 class Parts(SharedParts):
     """The parts on one machine. The first use of a property imports its part, and runs it in the background."""
 
-    def __init__(
-        self,
-        host: JobHost,
-        tasks: asyncio.TaskGroup,
-        settings: VolumeSettings,
-        unix_started: float,
-        started: float | None = None,
-    ) -> None:
-        super().__init__(host, settings, unix_started, started)
+    def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings) -> None:
+        super().__init__(host, settings)
         self._tasks = tasks
         self._is_copying_offsite = False
 
@@ -183,6 +176,8 @@ class Parts(SharedParts):
             blob = read_blob([request.get("digest"), request.get("size")])
             blobs = next((each for each in self.stores if each.store.has(blob)), None)
             return await blobs.serve(stream, request) if blobs else {"state": "missing"}
+        if name == "token_orders":  # 0.8.0 refuses this request, and ignores such orders
+            return {}
         if name not in _HANDLERS:
             raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
         # Any member may ask these questions. An empty answer must not cost the memory of a part.

@@ -50,7 +50,7 @@ class Record:
     """One backup of a volume. It contains no secret that other machines could read.
 
     `uid` is that of the claim. `size` counts the bytes of the volume's files. `password` is sealed for `recipient`, the
-    operator key. `live` says why the files may be from different moments, and is empty for a consistent backup.
+    operator key or the token's key. `live` says why the files may be from different moments; empty if consistent.
     `order` is the ID of the order that asked for the backup, if any. Version 0.3.0 ignores the fields after `order`.
     """
 

@@ -11,9 +11,9 @@ from starlette.background import BackgroundTask
 from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
-from kairos_core import PeerId, ProtocolError
+from kairos_core import KairosError, PeerId, ProtocolError
 from kairos_core.errors import UnknownServiceError
-from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.errors import OperationError, OutageError, is_outage
 from kairos_volumes.job import parts_of
 from kairos_volumes.settings import NAME
 
@@ -64,11 +64,27 @@ async def _directory(call: Call) -> Response:
     return await _ask_node(call, "directory")
 
 
-async def _ask_node(call: Call, subject: str) -> Response:
+async def _orders(call: Call) -> Response:
+    parts = parts_of(call.control.job(NAME))
+    peer = _peer(call)
     try:
-        peer = PeerId.parse(call.query.get("peer", ""))
+        async with asyncio.timeout(PROGRESS_TIME):
+            await parts.ask(peer, {"request": "token_orders"})
+    except (KairosError, TimeoutError) as error:
+        has_refused = isinstance(error, OperationError) and not is_outage(error)  # an order waits for a silent node
+        return json_response({"is_ignoring": has_refused})
+    return json_response({"is_ignoring": False})
+
+
+def _peer(call: Call) -> PeerId:
+    try:
+        return PeerId.parse(call.query.get("peer", ""))
     except ValueError:
         raise Refusal(400, "bad_query", "peer must be a peer ID") from None
+
+
+async def _ask_node(call: Call, subject: str) -> Response:
+    peer = _peer(call)
     request = {"request": subject, "uid": call.query.get("uid", "")}
     try:
         async with asyncio.timeout(PROGRESS_TIME):
@@ -179,6 +195,7 @@ ROUTES = (
     Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
     Route("GET", "/api/v1/volume-progress", _progress, "How much of a running backup has arrived", Document),
     Route("GET", "/api/v1/volume-directory", _directory, "Whether a volume's directory has files", Document),
+    Route("GET", "/api/v1/volume-orders", _orders, "Whether a node needs an operator key for orders", Document),
     Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
     Route("POST", "/api/v1/volume-handover", _hand_over, "Copy a machine's backups to others", Document, Document),
     Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),

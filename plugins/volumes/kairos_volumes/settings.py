@@ -17,13 +17,13 @@ KEEP_UNFINISHED = 7 * 86400.0
 class VolumeSettings(Settings):
     """The section `p2p.volumes`."""
 
-    enable: bool | None = setting(
-        default=None, description="Back up local volumes regularly. If unset: on in clusters created since 0.3.0."
-    )
+    enable: bool = setting(default=True, description="Back up local volumes regularly.")
     interval: int = setting(default=3600, ge=10, le=7 * 86400, description="Seconds between two backups of a volume.")
     freeze_limit: int = setting(default=10, ge=1, le=600, description="Seconds for which a backup may pause a pod.")
     hold: bool = setting(default=True, description="Keep encrypted backups of other machines' volumes on this machine.")
-    quota_mb: int = setting(default=50_000, ge=1, description="Megabytes of disk for those backups.")
+    quota_mb: int | None = setting(
+        default=None, ge=1, description="Megabytes for those backups. If unset: half of the disk, and at least 50000."
+    )
     speed_mb: int = setting(default=20, ge=0, description="MB/s at which they arrive from this site. 0: no limit.")
     offsite_speed_mb: float = setting(default=2, ge=0, description="The same for backups from another site.")
     storage_class: bool = setting(

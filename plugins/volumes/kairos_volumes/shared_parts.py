@@ -5,7 +5,6 @@ The protocols let a part call another one without importing it, so that an agent
 
 from __future__ import annotations
 
-import time
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol
@@ -37,7 +36,6 @@ PartName = Literal[
 
 class _Master(Protocol):
     def connect(self) -> KubernetesClient: ...
-    async def is_cluster_new(self) -> bool: ...
 
 
 class _Supply(Protocol):
@@ -52,14 +50,10 @@ class _Transfers(Protocol):
 class SharedParts(ABC):
     """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
-    def __init__(
-        self, host: JobHost, settings: VolumeSettings, unix_started: float, started: float | None = None
-    ) -> None:
+    def __init__(self, host: JobHost, settings: VolumeSettings) -> None:
         self.host = host
         self.settings = settings
         self.me = host.identity.peer_id
-        self.unix_started = unix_started
-        self.started = time.monotonic() - (time.time() - unix_started) if started is None else started
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
         self.client = PeerClient(host)

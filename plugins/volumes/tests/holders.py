@@ -34,6 +34,8 @@ CURRENT = ContextVar("the machine whose clock is read")
 class Machine(FakeJobHost):
     """Its parts do no work by themselves; see `Site.settle`."""
 
+    operator = identity(0).peer_id
+
     def __init__(self, site, number, role, settings):
         super().__init__(site.directory / str(number))
         self.site = site
@@ -48,7 +50,7 @@ class Machine(FakeJobHost):
         self.restart()
 
     def restart(self):
-        self.parts = Parts(self, SimpleNamespace(create_task=lambda work: work.close()), self.settings, 0)
+        self.parts = Parts(self, SimpleNamespace(create_task=lambda work: work.close()), self.settings)
         self.parts.supply = SimpleNamespace(copy_from=lambda peer: asyncio.sleep(0))
         self.parts.master = self.site
         self.spool = self.parts.open_store(self.state_directory / "spool").store

@@ -105,7 +105,7 @@ async def master(tmp_path, monkeypatch):
     volume = Volume(claim="shop/db", uid="uid", name="pv", node="node-1", machines=str(host.identity.peer_id))
     tasks = []
     group = SimpleNamespace(create_task=lambda work: tasks.append(asyncio.create_task(work)))
-    it = SimpleNamespace(parts=Parts(host, group, VolumeSettings(), 0), volume=volume, codes=asyncio.Queue(), runs=0)
+    it = SimpleNamespace(parts=Parts(host, group, VolumeSettings()), volume=volume, codes=asyncio.Queue(), runs=0)
 
     async def on_volumes(_, request):
         return {"volumes": [asdict(volume)] if request["claim"] == volume.claim else []}

@@ -33,7 +33,7 @@ def described(item, members=(ONE, TWO), used_on=(), known=None, **metadata):
 
 def facts(report=GOOD, **fields):
     known = {"volume": VOLUME, "owner": "node-1", "members": {ONE.peer.short, TWO.peer.short}, "known_for": 1000}
-    good = {"is_online": True, "is_enabled": True, "has_key": True, "unix_now": 1000}
+    good = {"is_online": True, "is_enabled": True, "unix_now": 1000}
     return Facts(report=report, **known | good | fields)
 
 
@@ -123,7 +123,6 @@ def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
 @pytest.mark.parametrize(
     ("it", "is_wrong", "words"),
     [
-        (facts(None, has_key=False), False, "no operator key"),
         (facts(None, is_enabled=False), False, "kairos volume enable"),
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "kairos volume restore default/db"),
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "has been offline for a day"),

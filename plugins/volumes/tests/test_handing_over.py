@@ -8,7 +8,6 @@ from kairos_volumes.orders import PlannedMove
 
 from kairos_app.api.client import NoAnswerError
 from kairos_app.cli import progress
-from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
 from kairos_core.interfaces.loss import Loss
 
@@ -43,7 +42,7 @@ def volumes(monkeypatch):
 def run(monkeypatch, capsys):
     monkeypatch.setattr(progress, "POLL_INTERVAL", 0)
 
-    monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
+    monkeypatch.setattr(handing_over, "signed_values", lambda *_: {})
 
     def run(answers, step=HANDLER.save, *, timeout=100, activities=((),)):
         statuses = ({"network_id": "kairos", "activities": each} for each in activities)
@@ -133,7 +132,7 @@ def test_other_work_does_not_stop_the_removal(run):
 
 def test_a_move_stops_the_removal_between_its_first_backup_and_its_orders(run, monkeypatch):
     move = PlannedMove(id="0a0a0a0a", time=1, claims=("shop/db",), target="other", backups=("0b0b0b0b",))
-    monkeypatch.setattr(Signer, "signed_values", lambda *_: {"db": move.to_json()})
+    monkeypatch.setattr(handing_over, "signed_values", lambda *_: {"db": move.to_json()})
     monkeypatch.setattr(handing_over, "LISTING_TIME", 600)
     assert "nothing was removed" in run([], activities=[[], [], [activity()]])[1]
     monkeypatch.setattr(handing_over, "LISTING_TIME", 0)
@@ -149,7 +148,7 @@ def test_a_failed_check_stops_the_removal_unless_the_agent_lacks_the_job(monkeyp
 
     client = SimpleNamespace(post=post, status=lambda: {"network_id": "kairos"})
     monkeypatch.setattr(handing_over, "ApiClient", lambda api: client)
-    monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
+    monkeypatch.setattr(handing_over, "signed_values", lambda *_: {})
     message = error_of(HANDLER.save)
     assert bool(message) == stops
     assert ("could not be checked: it is busy. Run this again. To remove it anyway, and lose" in message) == stops

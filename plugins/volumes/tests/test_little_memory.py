@@ -53,7 +53,6 @@ async def short_of_memory(lab):
         assert done.code == (0 if is_freed else 1), done.stderr
         return done.stderr
 
-    await fleet.kairos("volume", "enable", "--yes")
     assert "pi-2 has too little memory for the backup of default/db" in await run("volume backup db", is_freed=False)
     await asyncio.sleep(20)
     assert "pi-2 has too little memory" in await fleet.kairos("status")

@@ -43,7 +43,7 @@ class World:
         self.host.operator = PeerId(b"o" * 32)
         self.tasks = []
         group = SimpleNamespace(create_task=lambda work: self.tasks.append(asyncio.create_task(work)))
-        self.parts = Parts(self.host, group, VolumeSettings(enable=True), 4e9)
+        self.parts = Parts(self.host, group, VolumeSettings())
 
     async def record_nodes(self):
         data = {}

@@ -4,7 +4,6 @@ import asyncio
 import json
 import uuid
 from dataclasses import replace
-from datetime import UTC, datetime
 from pathlib import PurePosixPath
 from types import SimpleNamespace
 
@@ -72,7 +71,7 @@ class Cluster:
 
     async def claim(self, node="node-1", **spec):
         """Create a claim, as it is after the scheduler and the volume controller have seen it."""
-        await add_class(self.api, is_new=True)
+        await add_class(self.api)
         claim = claim_object("db", storageClassName="local-path", **spec)
         annotations = {SELECTED_NODE: node, "volume.kubernetes.io/storage-provisioner": PROVISIONER}
         return await self.api.create(_patched(claim, {"metadata": {"annotations": annotations}}))
@@ -111,7 +110,7 @@ async def cluster(tmp_path, monkeypatch):
     host.cluster = ClusterInfo(id="c", generation=1, masters=frozenset({host.me.peer}))
     host.engine, host.others = SimpleNamespace(needs_storage_class=True), [OTHER]
     group = SimpleNamespace(create_task=lambda work: tasks.append(asyncio.create_task(work)))
-    cluster = Cluster(Parts(host, group, VolumeSettings(), 1e9), root)
+    cluster = Cluster(Parts(host, group, VolumeSettings()), root)
     for module in (directories, provisioner):
         monkeypatch.setattr(module, "ROOT", root)
     monkeypatch.setattr(Master, "connect", lambda _: cluster.api)
@@ -165,21 +164,20 @@ async def test_the_setting_turns_the_class_off(cluster):
 @pytest.mark.parametrize("annotation", IS_DEFAULT)
 async def test_there_is_never_a_second_default(cluster, annotation):
     await cluster.api.create(storage_class("fast", {annotation: "true"}))
-    await add_class(cluster.api, is_new=True)
+    await add_class(cluster.api)
     assert await cluster.classes() == {"fast": True, "local-path": False}
 
 
 async def test_another_class_with_the_same_name_is_not_changed(cluster):
     theirs = await cluster.api.create(storage_class("local-path", {}))
-    await add_class(cluster.api, is_new=True)
+    await add_class(cluster.api)
     assert await cluster.api.current(theirs) == theirs
 
 
-@pytest.mark.parametrize("item", [claim_object("db"), volume_object("db", "node-1", "/data")])
-@pytest.mark.parametrize(("year", "is_default"), [(2000, False), (2020, True)])
-async def test_an_older_cluster_that_binds_without_classes_gets_no_default(cluster, item, year, is_default):
-    metadata = {"name": "kube-system", "creationTimestamp": datetime(year, 1, 1, tzinfo=UTC).isoformat()}
-    await cluster.api.create({"kind": "Namespace", "metadata": metadata})
+@pytest.mark.parametrize(
+    ("item", "is_default"), [(claim_object("db"), True), (volume_object("db", "node-1", "/data"), False)]
+)
+async def test_the_class_becomes_the_default_unless_a_volume_has_no_class(cluster, item, is_default):
     await cluster.api.create(item)
     await cluster.start_master()
     assert await cluster.classes() == {"local-path": is_default}

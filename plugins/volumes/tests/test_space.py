@@ -20,7 +20,7 @@ async def test_a_full_disk_with_only_volumes_is_reported_until_they_are_gone(tmp
 
     monkeypatch.setattr(space, "INTERVAL", 0.01)
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255)))
-    parts = Parts(FakeJobHost(tmp_path), None, VolumeSettings(), 0)
+    parts = Parts(FakeJobHost(tmp_path), None, VolumeSettings())
     # The node itself checks the disk of the first volume. /proc stands for another disk.
     paths = (tmp_path, Path("/proc/sys"), Path("/proc/self"), tmp_path / "missing")
     volumes = {path.name: Volume(claim="a/b", uid=path.name, name="b", path=str(path)) for path in paths}

@@ -38,6 +38,7 @@ PLANNED = PlannedMove(id="planned", time=3, claims=(CLAIM,), target=str(TARGET),
 
 class Host(FakeJobHost):
     cluster = ClusterInfo(id="c", generation=1, masters=frozenset({MASTER}))
+    operator = identity(0).peer_id
 
     def sign(self, kind, value):
         self.stored[orders.key(self.me.cluster, kind, CLAIM)] = value
@@ -130,7 +131,8 @@ class Client(VolumeClient):
 def cancel(host, monkeypatch):
     def run(*answers):
         monkeypatch.setattr(cancelling, "VolumeClient", lambda api: Client(host, answers))
-        monkeypatch.setattr(cancelling.Signer, "signed_values", lambda api, prefix: host.signed_values(prefix))
+        monkeypatch.setattr(cancelling, "signed_values", lambda api, prefix: host.signed_values(prefix))
+        monkeypatch.setattr("kairos_volumes.cli.client.signed_values", cancelling.signed_values)
         result = CliRunner().invoke(cancelling.cancel, ["db"])
         return result.exit_code, f"{result.output}{result.exception or ''}"
 

@@ -15,7 +15,7 @@ from kairos_testing.control import FakeControl
 
 def test_a_stranded_volume_is_shown_with_the_command_that_restores_it(monkeypatch):
     volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", is_stranded=True)
-    facts = facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=0, unix_now=0)
+    facts = facts_of(volume, None, None, members=(), is_enabled=True, known_for=0, unix_now=0)
     job, control = VolumesJob(), FakeControl()
     monkeypatch.setattr(job, "_health", lambda: summarize([facts]))
     monkeypatch.setattr(control, "metrics", job.metrics)
@@ -42,7 +42,7 @@ def test_the_doctor_confirms_good_backups_and_is_silent_without_volumes(monkeypa
 
 def test_a_late_backup_keeps_its_code_and_subject_while_its_reason_changes(monkeypatch):
     volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="peer")
-    offline = facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=999, unix_now=0)
+    offline = facts_of(volume, None, None, members=(), is_enabled=True, known_for=999, unix_now=0)
     job = VolumesJob()
     found = []
     for facts in (offline, replace(offline, is_online=True)):
@@ -54,9 +54,7 @@ def test_a_late_backup_keeps_its_code_and_subject_while_its_reason_changes(monke
 
 def test_the_rows_of_the_entry_keep_their_length_and_have_their_commands_beside_them(monkeypatch):
     volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", is_stranded=True)
-    entry = summarize(
-        [facts_of(volume, None, None, members=(), is_enabled=True, has_key=True, known_for=0, unix_now=0)]
-    )
+    entry = summarize([facts_of(volume, None, None, members=(), is_enabled=True, known_for=0, unix_now=0)])
     [(_, _, _, remedy)] = entry["problems"]
     assert "`kubectl annotate pv pv-1 kairos.io/machines-`." in remedy, "the reader sees where the command ends"
     job = VolumesJob()

@@ -74,7 +74,7 @@ async def long_absence(world: World, command: Process | None, bystanders: list[H
 
 
 async def long_power_cut(world: World, command: Process | None, bystanders: list[Host]) -> None:
-    """One of at least three machines is off for so long that failover, if it is on, must replace its pod."""
+    """One of at least three machines is off for so long that failover must replace its pod."""
     masters = await world.masters()
     workers = await ensure_workers(world, max(1, 3 - len(masters)))
     host = world.random.choice([*workers, *(masters if len(masters) >= 3 else ())])
@@ -86,11 +86,9 @@ async def long_power_cut(world: World, command: Process | None, bystanders: list
     await asyncio.sleep(LONG_OUTAGE)
     if world.engine.reports_replaced_pods and world.lab.is_virtual and has_majority and has_room:
         is_replaced = any(pod in world.engine.replaced_pods(each.machine) for each in others)
-        if world.model.has_failover and not is_replaced:
+        if not is_replaced:
             raise Violation(f"the pod of {host.name} is not replaced {LONG_OUTAGE:.0f} s after its loss was noticed")
-        if is_replaced and not world.model.has_failover:
-            raise Violation(f"the pod of {host.name} is replaced, although failover is off")
-        world.terminal.note(f"  {host.name}: its pod {'is replaced' if is_replaced else 'stays'}")
+        world.terminal.note(f"  {host.name}: its pod is replaced")
     world.terminal.note(f"  {host.name}: switched on")
     await host.power_on()
 

@@ -41,7 +41,6 @@ class Definition:
     version: str
     master_pods: int | None = None
     worker_pods: int | None = None
-    enables_failover: bool = False
     mirror: Mirror | None = None
 
     def max_pods(self, *, is_master: bool) -> int | None:
@@ -123,7 +122,6 @@ class Model:
 
     contents: Contents
     has_shared_settings: bool
-    is_adopted: bool = False
     database: Database | None = None
     uid: str = ""
     root_certificate: str = ""  # the first one that `kairos https certificate` has printed
@@ -148,11 +146,6 @@ class Model:
     @property
     def definition(self) -> Definition:
         return self.contents.definition
-
-    @property
-    def has_failover(self) -> bool:
-        """True if the pods of a lost machine must be replaced. An adopted cluster needs a setting for that."""
-        return not self.is_adopted or self.definition.enables_failover
 
     def define(self, definition: Definition) -> None:
         """Record that a rollout has completed."""

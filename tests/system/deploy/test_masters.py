@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 
 import pytest
 
-from kairos_testing.kubernetes.kubectl import eventually
-from kairos_testing.lab import LabError, Machine
-from tests.system.deploy.test_deploy import CONFIG, TIMEOUT, snapshot
+from kairos_testing.lab import Machine
+from tests.system.deploy.test_deploy import snapshot
 from tests.system.deploy.test_raspberry_pi import on_a_terminal
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
@@ -21,18 +19,6 @@ _DD = """\
 read -r seconds _ </run/uptime
 case $* in *fsync) echo "$((${{seconds%.*}} + {seconds})).00 0.00" >/run/uptime ;; esac
 exec /bin/dd "$@"
-"""
-
-# Prints whether the cluster has failover on by default. With an argument, it makes the cluster look like an older one.
-_FAILOVER = """
-import asyncio, pathlib, sys
-from kairos_failover.enabling import NAMESPACE, ON_BY_DEFAULT
-from kairos_sdk.kubernetes.client import KubernetesClient
-api = KubernetesClient(pathlib.Path("/etc/rancher/k3s/k3s.yaml").read_text(), "test")
-mark = asyncio.run(api.get("ConfigMap", NAMESPACE, ON_BY_DEFAULT))
-print(bool(mark))
-if sys.argv[1:]:
-    asyncio.run(api.remove({"kind": "ConfigMap", **mark}))
 """
 
 
@@ -51,15 +37,6 @@ async def masters(site) -> set[str]:
     return {each["name"] for each in rows if each["role"].startswith("master")}
 
 
-async def has_failover(master: Machine) -> bool:
-    return {"True": True, "False": False}[(await master.run(sys.executable, "-c", _FAILOVER)).stdout.strip()]
-
-
-async def require_failover(master: Machine) -> None:
-    if not await has_failover(master):
-        raise LabError("failover is off")
-
-
 @pytest.mark.thorough
 async def test_enter_gives_three_masters_and_a_spare_and_a_slow_machine_stays_a_worker(site):
     machines = [await add(site, name) for name in "abcd"]
@@ -76,7 +53,6 @@ async def test_enter_gives_three_masters_and_a_spare_and_a_slow_machine_stays_a_
     [spare] = re.findall(r"^(\w+) +is a spare", result.stdout, re.MULTILINE)
     assert await masters(site) == set("abcd") - {spare}
     assert [each.name for each in machines if each.path("/etc/kairos/kairos_role.yaml").exists()] == ["slow"]
-    await eventually(lambda: require_failover(next(each for each in machines if each.name != spare)), 60)
     assert "no-spare" not in (await site.sh("kairos doctor --json", check=False)).stdout
 
     before = [await snapshot(each) for each in machines]
@@ -86,18 +62,14 @@ async def test_enter_gives_three_masters_and_a_spare_and_a_slow_machine_stays_a_
 
 
 @pytest.mark.thorough
-async def test_a_third_machine_brings_the_offer_of_three_masters_and_does_not_turn_failover_on(site):
-    machines = {name: await add(site, name) for name in "abc"}
+async def test_a_third_machine_brings_the_offer_of_three_masters(site):
+    for name in "abc":
+        await add(site, name)
     site.publish_fake_k3s()
     first = await site.sh("kairos deploy --masters auto a b")
     assert "two masters stop if either one fails" in first.stdout
 
     [master] = await masters(site)
-    await eventually(lambda: require_failover(machines[master]), 60)
-    assert "failover" not in site.file(CONFIG).read_text(), "an agent of 0.3.0 would refuse that key"
-    await machines[master].run(sys.executable, "-c", _FAILOVER, "as after an upgrade")
-    for name in "ab":
-        await machines[name].run("systemctl", "restart", "kairos", timeout=TIMEOUT)
 
     added = await site.sh("kairos deploy c")
 
@@ -107,4 +79,3 @@ async def test_a_third_machine_brings_the_offer_of_three_masters_and_does_not_tu
     assert offer, added.stdout
     await site.sh(f"{offer[1]} --yes")
     assert await masters(site) == set("abc")
-    assert [await has_failover(each) for each in machines.values()] == [False] * 3

@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200
 
 
 @pytest.mark.remedy("kairos cluster grow")
-async def test_the_advice_makes_an_upgraded_cluster_survive_the_loss_of_any_machine(lab: Lab, tmp_path) -> None:
+async def test_the_advice_makes_a_cluster_survive_the_loss_of_any_machine(lab: Lab, tmp_path) -> None:
     cluster = await form(lab, 3)
     laptop = cluster.admin
     await until_notes(laptop, lambda notes: notes.keys() == {"loss-of-only-master"})
@@ -25,8 +25,8 @@ async def test_the_advice_makes_an_upgraded_cluster_survive_the_loss_of_any_mach
     assert "the cluster:\n  note   machine loss: if node-1 is lost" in await doctor(laptop, "--all")
     await until_notes(laptop, lambda notes: notes.keys() == {"loss-of-only-master"}, "node-1")
     await until_notes(laptop, is_ok, "node-2")
-    mark = ("configmap", "kairos-failover-on-by-default", "--namespace=kube-system")
-    await cluster.master.machine.run("k3s", "kubectl", "delete", *mark)
+    laptop.path("/run/tmp/off.yaml").write_text("p2p: {failover: {enable: false}}")
+    await laptop.run("kairos", "apply", "/run/tmp/off.yaml", "--yes", env=KEY, timeout=TIMEOUT)
     notes = await until_notes(laptop, lambda notes: "failover-off" in notes)
     await check_dashboard(laptop, tmp_path)
 

@@ -40,7 +40,7 @@ async def require_access(laptop: Laptop) -> None:
     assert "node-1" in (await laptop.run("k3s", "kubectl", "get", "nodes")).stdout
 
 
-@pytest.mark.remedy("kairos cluster confirm")
+@pytest.mark.remedy("kairos operator create", "kairos cluster confirm")
 async def test_the_laptop_keeps_its_access_at_each_step_and_each_member_that_disagrees_is_named(lab: Lab) -> None:
     install_engine(lab)
     token = default_token()

@@ -9,9 +9,8 @@ import signal
 import stat
 
 import pytest
-import yaml
 
-from kairos_testing.agents import Agent, Network, install_engine, until
+from kairos_testing.agents import until
 from kairos_testing.fleets import LabFleet
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
@@ -162,7 +161,7 @@ async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) 
     assert backup["size"] == 20_000_000 + len(SECRET) + len("inside")
     assert held_files(holder)
     assert not [path for path in held_files(holder) if re.search(f"{SECRET}|sparse".encode(), path.read_bytes())]
-    await cluster.until_row("db", lambda row: row["state"] == "ok")  # so a new cluster needs no `volume enable`
+    await cluster.until_row("db", lambda row: row["state"] == "ok")  # so no cluster needs `volume enable`
 
     stored = {path: path.stat().st_ino for path in held_files(holder)}
     again = await cluster.back_up("db")
@@ -186,15 +185,10 @@ async def test_a_volume_comes_back_from_a_machine_that_cannot_read_it(lab: Lab) 
 
 @pytest.mark.thorough
 @pytest.mark.remedy("kairos volume enable", "kubectl annotate")
-async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotected_volume(lab: Lab) -> None:
+async def test_disabled_backups_resume_after_a_question_and_the_status_names_each_unprotected_volume(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 2, interval=10, quota_mb=2)
     master, worker = cluster.nodes
-    await eventually(
-        lambda: cluster.kubectl("delete", "configmap", "kairos-volumes-on-by-default", "-n", "kube-system"), TIMEOUT
-    )
-    await master.stop()  # now the cluster is older than the agent, and has no mark
-    await master.start()
-    await cluster.until_ready()
+    await cluster.kairos("volume", "disable")
     for name in ("db", "cache", "large"):
         await cluster.add_volume(name, worker)
     (directory_of(worker, "large") / "file").write_bytes(os.urandom(3_000_000))
@@ -219,25 +213,6 @@ async def test_an_upgraded_cluster_is_asked_first_and_then_names_each_unprotecte
     await cluster.add_volume("alone", master)
     await cluster.until_problem("alone", f"only on its own machine, because {worker.name} is offline")
     assert (await cluster.backups("alone"))[0]["holders"] == [master.name]
-
-
-@pytest.mark.thorough
-@pytest.mark.remedy("kairos operator create")
-async def test_the_advice_for_a_network_without_an_operator_key_clears_the_finding(lab: Lab) -> None:
-    install_engine(lab)
-    network, agent = Network.new(1), Agent(await lab.add("node-1"))
-    agent.configure(network.cloud_config(role="master"))
-    await agent.start()
-    await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", TIMEOUT, "the node is ready")
-    await add_fake_volume(agent.machine, "db", agent.name, DATA)
-    await check_named(agent, {"db": "no operator key"})
-
-    created = await agent.machine.run("kairos", "operator", "create", env={"KAIROS_OPERATOR_KEY": "/run/tmp/key"})
-    await agent.stop()
-    agent.configure(network.cloud_config(role="master", **yaml.safe_load(created.stdout)["p2p"]))
-    await agent.start()
-    listed = await eventually(lambda: agent.machine.run("kairos", "volume", "list", "--json"), TIMEOUT)
-    assert [row["problem"] for row in json.loads(listed.stdout)] == [None]
 
 
 async def answer(cluster, reply, words):

@@ -18,7 +18,6 @@ from kairos_testing.lifecycle.virtual import new_world
 pytestmark = pytest.mark.simulation
 
 PODS = "/api/v1/namespaces/default/pods"
-MARK = "/api/v1/namespaces/kube-system/configmaps/kairos-failover-on-by-default"
 
 LONG = 40
 """Seconds after which a master would have declared a node lost."""
@@ -260,13 +259,12 @@ def test_a_site_that_is_cut_off_keeps_its_pods_but_a_dead_machine_in_it_does_not
 async def switch_on_and_off(lab):
     cluster = Cluster(lab)
     master, _, worker = await cluster.form([""] * 3)
-    await cluster.ask("DELETE", MARK)  # as in a cluster of 0.3.0
-    await cluster.restart_agent(master)
+    await cluster.restart_agent(master, failover={"enable": False})
     await cluster.wait_until_ready()
     await worker.machine.power_off()
     await asyncio.sleep(LONG)
-    await cluster.require_untouched("a loss in an upgraded cluster")
-    await cluster.restart_agent(master, failover={"enable": True, "after": 30})
+    await cluster.require_untouched("a loss while failover is off")
+    await cluster.restart_agent(master, failover={"after": 30})
     assert await cluster.seconds_until_replaced(worker) >= 30
     assert await cluster.taints() == [("node-3", "kairos.io/lost")]
     await cluster.restart_agent(master, failover={"enable": False})
@@ -275,7 +273,7 @@ async def switch_on_and_off(lab):
 
 
 @pytest.mark.thorough
-def test_an_upgraded_cluster_needs_the_setting_and_turning_it_off_removes_the_taint(runner):
+def test_failover_is_on_unless_the_setting_is_false_and_turning_it_off_removes_the_taint(runner):
     runner.run(switch_on_and_off)
 
 

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Mapping
 from pathlib import Path
 
-from kairos_core import Identity, JobHost, PeerId
+from kairos_core import JobHost
 from kairos_fleet.backup.announcements import TOPIC, Announcements
 from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
@@ -14,6 +14,7 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.errors import FleetError
 from kairos_fleet.storage import Blobs
+from kairos_sdk.backup_keys import token_key
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.entries import publish_entry
 
@@ -32,7 +33,7 @@ class Holdings:
         self.scope = directory.name
         self.work_directory = directory / "work"
         delete_tree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
-        self.catalogue = Catalogue(directory / "records", blobs.store, Identity(self.network_seed).peer_id)
+        self.catalogue = Catalogue(directory / "records", blobs.store, token_key(host).peer_id)
         self.masters = KnownMasters(directory / "masters.json")
         self.announcements = Announcements(host, self.masters, self.scope)
         self.announcements.update()
@@ -40,16 +41,6 @@ class Holdings:
         """The fields that this machine adds to its announcement while it is a master."""
         self.definition = definition
         """The cluster's definition, which every backup contains."""
-
-    @property
-    def network_seed(self) -> bytes:
-        """The secret from which the backups' encryption key is derived in a network without an operator key."""
-        return self.host.network_secret("backup")
-
-    @property
-    def recipient(self) -> PeerId:
-        """The public key that new backups are encrypted for."""
-        return self.host.operator or Identity(self.network_seed).peer_id
 
     async def save(self, record: Record) -> None:
         """Save a backup's metadata, and announce this machine's newest backup in the ledger. Raises FleetError."""

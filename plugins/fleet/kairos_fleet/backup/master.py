@@ -21,6 +21,7 @@ from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
+from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.text import format_size
@@ -232,7 +233,7 @@ class MasterDuties:
         now = int(time.time())
         files = work / "snapshot"
         packed = work / "backup.age"
-        recipient = holdings.recipient
+        recipient = backup_recipient(self._host)
         with disk_errors(f"use {work}"):
             await finish_in_thread(delete_tree, work, ignore_errors=True)
             await finish_in_thread(make_directory, files)
@@ -310,7 +311,7 @@ class MasterDuties:
         is_outranked = newest and best and best.rank > newest.rank and best.serial <= MAX_ADOPTED_SERIAL
         if newest is None or newest.generation != seen.cluster.generation or is_outranked or self._has_new_token:
             return True
-        if newest.master == me and newest.recipient != self._holdings.recipient:  # the operator key has changed
+        if newest.master == me and newest.recipient != backup_recipient(self._host):  # the operator key has changed
             return True
         if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings

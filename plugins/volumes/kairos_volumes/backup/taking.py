@@ -16,6 +16,7 @@ from typing import Any
 
 from kairos_core import KairosError, Member, PeerId
 from kairos_core.crypto.seal import seal_for
+from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
 from kairos_sdk.host.blocking import finish_in_thread
@@ -103,8 +104,6 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
 
     Return False if another claim of the group was not ready, and needs one more backup of this one.
     """
-    if parts.host.operator is None:
-        raise OperationError("backups are encrypted for the operator key, and this network has none")
     with disk_errors(f"read {volume.path}"):
         mount = await asyncio.to_thread(require_disk, volume, history.mount, is_ordered=bool(plan.order))
     failed: dict[PeerId, str] = {}
@@ -116,7 +115,7 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
             backup = _Backup(parts, volume, history, repository, copies)
             try:
                 async with tasks:
-                    return await backup.take(parts.host.operator, plan, mount, failed)
+                    return await backup.take(backup_recipient(parts.host), plan, mount, failed)
             except ExceptionGroup as errors:
                 await backup.clean_up(errors.exceptions[0])
                 if not (copies.follower and set(copies.holders) <= copies.problems.keys()):
@@ -135,20 +134,20 @@ class _Backup:
         self._copies = copies
         self._directory = Path(volume.path).resolve()
         self._read_ms = 0
-        self._unfinished = Unfinished(history.work, f"{parts.me}-{parts.host.operator}")
+        self._unfinished = Unfinished(history.work, f"{parts.me}-{backup_recipient(parts.host)}")
         self._has_begun = False
         repository.on_saved = self._send
         copies.on_arrival = self._unfinished.shorten
         copies.far = {each.peer for each in self._others() if not parts.host.me.is_near(each)}
 
-    async def take(self, operator: PeerId, plan: Plan, mount: str, failed: Mapping[PeerId, str]) -> bool:
+    async def take(self, recipient: PeerId, plan: Plan, mount: str, failed: Mapping[PeerId, str]) -> bool:
         history = self._history
         copies = self._copies
         if plan.group is None:
             copies.max_outage = OUTAGE_WHILE_STOPPED
         own = self._own_copy(plan)
         may_wait = own is not OwnCopy.UNLESS_HELD
-        previous = await self._continue(operator, may_audit=not plan.order, may_wait=may_wait)
+        previous = await self._continue(recipient, may_audit=not plan.order, may_wait=may_wait)
         copies.problems.update(failed)
         candidates = await self._choose_holders(plan, own)
         name = previous.repository if previous else await asyncio.to_thread(self._unfinished.new_repository)
@@ -158,7 +157,7 @@ class _Backup:
         try:
             pruned = await self._prepare(name, is_new=previous is None)
             reading = await self._read_files(plan, progress)
-            record = await self._record(reading, plan, operator, name)
+            record = await self._record(reading, plan, recipient, name)
             holders = await copies.finish(record, candidates)
         finally:
             history.read_progress = None
@@ -232,7 +231,7 @@ class _Backup:
         elif self._copies.follower is None:  # otherwise the second copy decides
             self._history.is_line_slow = False
 
-    async def _record(self, reading: _Reading, plan: Plan, operator: PeerId, repository: str) -> Record:
+    async def _record(self, reading: _Reading, plan: Plan, recipient: PeerId, repository: str) -> Record:
         history = self._history
         missing = reading.summary.get("unreadable") or plan.missing
         if mounts := await asyncio.to_thread(left_out_mounts, self._directory, plan.other_paths):
@@ -250,8 +249,8 @@ class _Backup:
             time=history.next_time(now),
             clock=now if history.next_time(now) > now else 0,
             size=reading.summary["total_bytes_processed"],
-            recipient=operator,
-            password=seal_for(operator, password, PASSWORD_CONTEXT, secrets.token_bytes(32)),
+            recipient=recipient,
+            password=seal_for(recipient, password, PASSWORD_CONTEXT, secrets.token_bytes(32)),
             live=_plain(MISSING_FILES + missing if missing else reading.live),
             frozen_ms=reading.frozen_ms,
             group=reading.group,
@@ -296,12 +295,12 @@ class _Backup:
             return ""
         return self._copies.explain() or ("Only one other machine is online" if elsewhere else "")
 
-    async def _continue(self, operator: PeerId, *, may_audit: bool, may_wait: bool) -> Record | None:
+    async def _continue(self, recipient: PeerId, *, may_audit: bool, may_wait: bool) -> Record | None:
         """Load the last backup, unless it is lost or was made for another key. The holders repair their copies."""
         history = self._history
         host = self._parts.host
         last = self._history.last
-        if last is None or (last.author, last.recipient) != (self._parts.me, operator):
+        if last is None or (last.author, last.recipient) != (self._parts.me, recipient):
             return None
         known = [peer for peer in history.holders if peer == self._parts.me or host.is_member(peer)]
         online = [peer for peer in known if host.is_online(peer)]

@@ -34,7 +34,7 @@ _LENGTH = 4  # bytes at the end of a pack, with the length of its header
 class Unfinished:
     """The files that attempts have added to a repository since its last backup.
 
-    `keys` names the node and the operator key, because a repository must not outlast a change of either.
+    `keys` names the node and the key of its backups, because a repository must not outlast a change of either.
     """
 
     def __init__(self, work: Path, keys: str) -> None:

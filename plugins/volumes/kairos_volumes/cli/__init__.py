@@ -1,1 +1,1 @@
-"""The command `kairos volume`. It signs orders with the operator key, which no agent ever sees."""
+"""The command `kairos volume`. It signs orders with the operator key, or else with the token's key."""

@@ -211,7 +211,7 @@ def enable(yes: bool, api: str | None) -> None:
     send = client.orders("turn on backups of volumes")
     print_line("Each node will back up its local volumes regularly, by default every hour.")
     print_line("- The pods of a volume pause while its changed files are read, by default for 10 s at most.")
-    print_line("- Two other machines hold each backup. By default, each uses up to 50 GB of its disk for all of them.")
+    print_line("- Two other machines hold each backup. By default, each uses up to half of its disk for all of them.")
     confirm("Turn on backups of volumes?", yes=yes)
     send("enable", "", True)
     print_line("Backups of volumes are on, except on machines with p2p.volumes.enable: false. See: kairos volume list")

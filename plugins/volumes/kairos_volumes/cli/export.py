@@ -15,6 +15,7 @@ from pathlib import Path
 
 import click
 
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_line
 from kairos_core import ControlError, KairosError, ProtocolError
@@ -172,9 +173,10 @@ def _not_by_owner(backup: Backup, origins: Origins) -> str:
 @click.command()
 @click.argument("repository", type=PathParamType(exists=True, file_okay=False, path_type=Path))
 def password(repository: str | Path) -> None:
-    """Print the restic password of a repository in an export or the outside copy. This needs only the operator key.
+    """Print the restic password of a repository in an export or the outside copy.
 
-    REPOSITORY is a directory, or s3:ENDPOINT/BUCKET/PATH as for restic.
+    REPOSITORY is a directory, or s3:ENDPOINT/BUCKET/PATH as for restic. This needs only the operator key. If the
+    network had none, it needs the cluster's file or a running bridge.
     """
     if is_bucket(repository):
         record = record_in_bucket(str(repository))
@@ -182,7 +184,7 @@ def password(repository: str | Path) -> None:
         record = found
     else:
         raise ControlError(f"{repository} is not an exported repository. Those are at DIRECTORY/NAMESPACE/CLAIM/NAME")
-    print_line(password_of(record).decode(errors="replace"))
+    print_line(password_of(record, ApiClient()).decode(errors="replace"))
 
 
 def _export(client: VolumeClient, backup: Backup, repository: Path) -> None:

@@ -105,7 +105,7 @@ def _open(client: VolumeClient, claim: str, name: str | None) -> Snapshot:
         _note(f"Its files may be from different moments, because {record.live}.")
     if record.break_reason:
         _note(f"It is from after a break in the data: {record.break_reason}")
-    return Snapshot(record, password_of(record), lambda blob: b"".join(download(client, backup, blob)))
+    return Snapshot(record, password_of(record, client.api), lambda blob: b"".join(download(client, backup, blob)))
 
 
 def choose_for_reading(origins: Origins, backups: Sequence[Backup], claim: str, name: str | None) -> Backup:

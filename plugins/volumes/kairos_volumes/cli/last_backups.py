@@ -40,7 +40,7 @@ def _volumes_on(client: VolumeClient, peer: str) -> list[Document]:
         if not (volumes and listing["is_enabled"]):
             return []
         client.orders("back up a volume")
-    except KairosError:  # there is no master, no such plugin, or no operator key, as for `kairos leave` on a node
+    except KairosError:  # no master, no such plugin, or not the operator key, as for `kairos leave` on a node
         return []
     return volumes
 

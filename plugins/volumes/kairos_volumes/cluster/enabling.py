@@ -14,38 +14,50 @@ from kairos_volumes.shared_parts import SharedParts
 
 NAMESPACE = "kube-system"
 
-ON_BY_DEFAULT = "kairos-volumes-on-by-default"
-"""The empty ConfigMap of a cluster that has had this plugin from its start, or whose operator has turned it on."""
+DISABLED = "kairos-volumes-disabled"
+"""The empty ConfigMap that exists after `kairos volume disable`.
+
+It outlasts the order, which is missing after a restore on new machines, and after the network has got an operator key.
+"""
 
 RETRY = 3.0
-"""Seconds until a ConfigMap that is still missing is written again."""
+"""Seconds until a change of the ConfigMap that has not taken effect is repeated."""
 
-MARK = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata.name={ON_BY_DEFAULT}")
+MARK = Query("ConfigMap", bool, namespace=NAMESPACE, fields=f"metadata.name={DISABLED}")
 
 
-def is_enabled(parts: SharedParts, *, is_on_by_default: bool) -> bool:
-    """Return True if scheduled backups are on. An order overrides the default, and the setting `false` both."""
-    setting = parts.settings.enable
-    ordered = orders.read(parts.host, "enable")
-    if setting is False:
+def is_enabled(parts: SharedParts, *, has_mark: bool) -> bool:
+    """Return True unless the setting or the latest order has turned scheduled backups off."""
+    if not parts.settings.enable:
         return False
-    return bool(setting or is_on_by_default) if ordered is None else ordered is True
+    ordered = orders.read(parts.host, "enable")
+    return not has_mark if ordered is None else ordered is True
 
 
 async def keep_mark(host: JobHost, connect: Callable[[], KubernetesClient]) -> None:
-    """Record `kairos volume enable` in Kubernetes too, until cancelled. A restore on new machines has no orders."""
-    async for _ in host.changes():
-        if orders.read(host, "enable") is True:
-            break
+    """Create or delete the ConfigMap as the latest order says, until cancelled."""
+    await host.wait_until(lambda: orders.read(host, "enable") is not None)
     has_changed = asyncio.Event()
-    async with cache_of(host).follow(MARK, lambda _: has_changed.set()) as marks:
-        while True:
+
+    async def follow_orders() -> None:
+        async for _ in host.changes():
+            has_changed.set()
+
+    async with cache_of(host).follow(MARK, lambda _: has_changed.set()) as marks, asyncio.TaskGroup() as tasks:
+        tasks.create_task(follow_orders())
+        while await has_changed.wait():
             has_changed.clear()
-            if marks.objects:
-                await has_changed.wait()
+            ordered = orders.read(host, "enable")
+            if ordered is None or (marks.is_synced and bool(marks.objects) == (ordered is not True)):
                 continue
-            if marks.is_synced and orders.read(host, "enable") is True:
-                with suppress(EngineError):
-                    mark = {"kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": ON_BY_DEFAULT}}
-                    await connect().apply(mark)
+            with suppress(EngineError):
+                await _set_mark(connect(), is_disabled=ordered is not True)
             await asyncio.sleep(RETRY)
+            has_changed.set()
+
+
+async def _set_mark(api: KubernetesClient, *, is_disabled: bool) -> None:
+    if is_disabled:
+        await api.apply({"kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": DISABLED}})
+    elif mark := await api.get("ConfigMap", NAMESPACE, DISABLED):
+        await api.remove({"kind": "ConfigMap", **mark})

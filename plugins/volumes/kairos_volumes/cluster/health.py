@@ -44,13 +44,6 @@ class Problem(NamedTuple):
         return {**self._asdict(), "remedy": str(self.remedy), "commands": self.commands}
 
 
-_NO_KEY = Problem(
-    False,
-    "has no backup, because the network has no operator key",
-    Command("kairos operator create"),
-    code="volume-needs-key",
-)
-
 _SLOW_LINE = "its data changes faster than the line to its holder can carry within p2p.volumes.interval"
 _FASTER = (
     "raise p2p.volumes.interval, or the holder's p2p.volumes.offsite_speed_mb if the line is faster than that. Or keep "
@@ -68,7 +61,6 @@ class Facts:
     is_online: bool
     members: Collection[str]
     is_enabled: bool
-    has_key: bool
     known_for: float
     unix_now: float
     ordered: Collection[str] = ()
@@ -126,8 +118,6 @@ def _of_switching(it: Facts) -> Problem:
         return Problem(False, reason, Command("kairos volume list"), code="volume-switching")
     reason = "is left from a restore or a move that no master continues, so its pods cannot start"
     remedy = Remedy("this asks before it replaces any file that the backup lacks: ", _restore(volume))
-    if not it.has_key:
-        remedy = Remedy(_NO_KEY.remedy, "; then ", remedy)
     return Problem(True, reason, remedy, code=finding_kinds.SWITCH_ABANDONED.code)
 
 
@@ -140,8 +130,6 @@ def _of_stranded(it: Facts) -> Problem:
         return Problem(
             False, f"is stranded, and is excluded from backups: {cause}", remedy, code=finding_kinds.STRANDED.code
         )
-    if not it.has_key:
-        return _NO_KEY
     keep = Command(f"kubectl annotate pv {volume.name} {MACHINES}-")
     reinstalled = Remedy("If it was reinstalled and still has the files, run `", keep, "`. ")
     remedy = Remedy(start, reinstalled, restore_if("the files are lost", volume.claim))
@@ -154,8 +142,6 @@ def _of_setup(it: Facts) -> Problem | None:
     if volume.unsupported:
         remedy = Remedy("use the tools of its storage; to hide this note: ", _exclude(volume))
         return Problem(False, f"has no backup, because {volume.unsupported}", remedy, code=UNSUPPORTED)
-    if not it.has_key:
-        return _NO_KEY
     if not it.is_enabled:
         reason = "has no backup, because backups of volumes are off"
         return Problem(False, reason, Command("kairos volume enable"), code="volume-backups-off")

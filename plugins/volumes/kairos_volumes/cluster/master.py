@@ -11,13 +11,11 @@ from typing import TYPE_CHECKING, Any
 from kairos_core import EngineError, PeerId, Severity
 from kairos_sdk.kubernetes.cache import cache_of, findings_of
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
-from kairos_sdk.kubernetes.new_clusters import is_cluster_new, on_by_default
 from kairos_sdk.kubernetes.tables import Table
 from kairos_sdk.peers.messages import Message
 from kairos_volumes.cluster import outlines
-from kairos_volumes.cluster.enabling import NAMESPACE, ON_BY_DEFAULT, is_enabled, keep_mark
+from kairos_volumes.cluster.enabling import DISABLED, NAMESPACE, is_enabled, keep_mark
 from kairos_volumes.restore.restores import Restores
-from kairos_volumes.settings import NAME
 from kairos_volumes.shared_parts import SharedParts
 from kairos_volumes.topics import VOLUMES, of_master
 
@@ -61,7 +59,6 @@ class Master:
                 tasks.create_task(self._follow_ledger())
                 self._tables = (volumes,)
                 await self._until(lambda: volumes.is_synced)
-                tasks.create_task(on_by_default(self._host, NAME, self._parts.started, self._parts.unix_started))
                 tasks.create_task(keep_mark(self._host, self.connect))
                 if self._parts.settings.storage_class and self._host.engine and self._host.engine.needs_storage_class:
                     self._parts.start("storage_class")
@@ -79,10 +76,6 @@ class Master:
             raise EngineError("Kubernetes is not ready on this master")
         return KubernetesClient(kubeconfig.get_secret_value(), "kairos-volumes")
 
-    async def is_cluster_new(self) -> bool:
-        """Return True if the cluster was created while this agent ran. Raises EngineError."""
-        return await is_cluster_new(self.connect(), self._parts.started, self._parts.unix_started)
-
     async def on_volumes(self, caller: PeerId, request: Message) -> Message:
         """List the volumes for a node or a command. Raises KairosError."""
         await self._wait_for_volumes(is_fresh=bool(request.get("is_fresh")) and not request.get("skip"))
@@ -91,8 +84,8 @@ class Master:
 
             reply = await Answers(self._host, self._tracker, self._restores).answer(caller, request)
         else:
-            is_on_by_default = await self.connect().get("ConfigMap", NAMESPACE, ON_BY_DEFAULT) is not None
-            is_on = is_enabled(self._parts, is_on_by_default=is_on_by_default)
+            has_mark = await self.connect().get("ConfigMap", NAMESPACE, DISABLED) is not None
+            is_on = is_enabled(self._parts, has_mark=has_mark)
             reply = {"volumes": [], "more": False, "is_enabled": is_on}
         if request.get("with_uid"):
             namespace = await self.connect().get("Namespace", "", NAMESPACE) or {}

@@ -72,7 +72,7 @@ class Summary:
             peer: _Machine(members.get(peer), reports.get(peer, {})) for peer in members.keys() | reports.keys()
         }
         short = {peer[-8:] for peer in members}
-        shared = {"is_enabled": is_enabled, "has_key": self._host.operator is not None, "members": short}
+        shared = {"is_enabled": is_enabled, "members": short}
         shared["ordered"] = {each.uid for each in orders.restores(self._host).values()}
         shared["outside"] = current_claims(self._host)
         shared["offline"] = offline_holders(self._host)

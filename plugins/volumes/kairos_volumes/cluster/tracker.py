@@ -34,15 +34,15 @@ RETRY = 1.0
 class Tracker:
     """Its `inventory` and `summary` may be incomplete until it `is_complete`. After that, they may only be outdated."""
 
-    def __init__(self, parts: SharedParts, sources: Sources, nodes: NodeTables, on_by_default: Table[bool]) -> None:
+    def __init__(self, parts: SharedParts, sources: Sources, nodes: NodeTables, marks: Table[bool]) -> None:
         self.inventory = Inventory(sources)
         self.summary = Summary(parts.host, self.inventory)
-        self.tables: tuple[Table[Any], ...] = (*sources.tables, *nodes.tables, on_by_default)
+        self.tables: tuple[Table[Any], ...] = (*sources.tables, *nodes.tables, marks)
         self.machines = NodeMachines({}, {}, ())
         self.is_complete = False
         self._parts = parts
         self._nodes = nodes
-        self._on_by_default = on_by_default
+        self._marks = marks
         self._first_refresh: float | None = None
         self._has_unrecorded = asyncio.Event()
         self._refused_since: dict[str, float] = {}
@@ -56,7 +56,7 @@ class Tracker:
     @property
     def is_enabled(self) -> bool:
         """True if the cluster's scheduled backups are on."""
-        return is_enabled(self._parts, is_on_by_default=bool(self._on_by_default.objects))
+        return is_enabled(self._parts, has_mark=bool(self._marks.objects))
 
     @property
     def is_waiting(self) -> bool:
@@ -154,9 +154,9 @@ async def track(parts: SharedParts, changed: Callable[[], None]) -> AsyncIterato
             tables[query] = await stack.enter_async_context(cache.follow(query, partial(on_objects, query)))
         applications = await stack.enter_async_context(follow_applications(cache, on_claims))
         nodes = await stack.enter_async_context(follow_nodes(cache, changed))
-        on_by_default = await stack.enter_async_context(cache.follow(MARK, lambda _: changed()))
+        marks = await stack.enter_async_context(cache.follow(MARK, lambda _: changed()))
         sources = Sources(
             volumes=tables[VOLUMES], saved=tables[SAVED], claims=tables[CLAIMS], applications=applications
         )
-        tracker = Tracker(parts, sources, nodes, on_by_default)
+        tracker = Tracker(parts, sources, nodes, marks)
         yield tracker

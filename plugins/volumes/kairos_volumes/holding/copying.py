@@ -168,7 +168,7 @@ class Copying:
         if not is_node(self._parts.host, source):
             raise OperationError("the master has not told it about this volume")
         unknown = self._unknown(volumes)
-        limit = self._parts.settings.quota_mb * 1_000_000 * UNKNOWN_SHARE
+        limit = self._room.quota * UNKNOWN_SHARE
         is_full = sum(map(self._shelf.size, unknown)) >= limit or (len(unknown) >= MAX_UNKNOWN and not known)
         if is_full:
             raise OperationError("it has too many backups of deleted claims. Raise p2p.volumes.quota_mb")

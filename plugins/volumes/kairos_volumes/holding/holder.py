@@ -29,7 +29,7 @@ from kairos_volumes.holding.expiry import Expiry
 from kairos_volumes.holding.listing import PAGE
 from kairos_volumes.holding.repair import Repair
 from kairos_volumes.holding.retention import Entry, Series, latest, next_place
-from kairos_volumes.holding.room import Room, Upload
+from kairos_volumes.holding.room import Room, Upload, quota_of
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.record import Record, is_token, read_blob, read_peers
 from kairos_volumes.shared_parts import SharedParts
@@ -56,7 +56,7 @@ class Holder:
     def __init__(self, parts: SharedParts) -> None:
         self._parts = parts
         self._host = parts.host
-        blobs = parts.open_store(parts.directory / "holder/files", parts.settings.quota_mb * 1_000_000)
+        blobs = parts.open_store(parts.directory / "holder/files", quota_of(parts))
         self._store = blobs.store
         self._shelf = Shelf(parts.directory / "holder/records", self._store)
         self._expiry = Expiry(parts, self._shelf)
@@ -81,7 +81,7 @@ class Holder:
     async def _follow_orders(self) -> None:
         seen: object = {}
         async for _ in self._host.changes():
-            if (given := self._host.signed_values(orders.key(self._host.me.cluster, "forget/"))) != seen:
+            if (given := orders.signed_values(self._host, orders.key(self._host.me.cluster, "forget/"))) != seen:
                 seen = given
                 await self.expire()
                 self.repair.check_all()

@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from kairos_core import PeerId, ProtocolError
-from kairos_sdk.blobs.store import Blob, spare_space
+from kairos_sdk.blobs.store import Blob, disk_size, spare_space
 from kairos_sdk.blobs.transfer import Blobs
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
@@ -34,6 +34,9 @@ RESERVE = 1 / 4
 SMALL_BACKUP = 1 / 100
 """The share of the quota up to which a backup counts as small."""
 
+MIN_DEFAULT_QUOTA = 50_000_000_000
+"""Bytes of the default quota on a small disk, where only the free space limits the backups."""
+
 SMALL_RESERVE = 1 / 16
 """`RESERVE` for a small backup. A large volume that hardly changes keeps its backups while others use its reserve."""
 
@@ -45,6 +48,14 @@ MAX_UPLOADS = 256
 
 STREAM_TIME = 5.0
 """Seconds for which streams are reused. Each new one costs a handshake, and each open one 0.6 MB of buffers."""
+
+
+def quota_of(parts: SharedParts) -> int:
+    """Return the bytes that this machine may use for the backups that it holds. Raises OperationError."""
+    if parts.settings.quota_mb is not None:
+        return parts.settings.quota_mb * 1_000_000
+    with disk_errors(f"use {parts.directory}"):
+        return max(disk_size(parts.directory / "holder/files") // 2, MIN_DEFAULT_QUOTA)
 
 
 def allowance(free: int, used: int, added: int, quota: int) -> int:
@@ -83,6 +94,11 @@ class Room:
         self._arriving: list[Blob] = []
         self._is_fetching = asyncio.Event()
         self._store.pins.append(lambda: {digest for each in self._uploads.values() for digest in each.files})
+
+    @property
+    def quota(self) -> int:
+        """The bytes that all backups on this machine may use."""
+        return self._store.quota
 
     async def reuse_streams(self) -> None:
         """Keep streams open while files arrive, until cancelled."""

@@ -153,7 +153,7 @@ class Writer:
         return count if isinstance(count, int) else 0
 
     def _orders(self) -> Mapping[str, Any]:
-        return self._host.signed_values(orders.key(self._host.me.cluster, "expire/"))
+        return orders.signed_values(self._host, orders.key(self._host.me.cluster, "expire/"))
 
     def _is_writer(self) -> bool:
         return self._queue.writer() == self._parts.me

@@ -108,19 +108,19 @@ class StorageClass:
         try:
             api = self._master.connect()
             if await api.get("ConfigMap", NAMESPACE, ADDED) is None:
-                await add_class(api, is_new=await self._master.is_cluster_new())
+                await add_class(api)
             self._class_turn = None
         except EngineError as error:
             logger.debug("cannot provide the StorageClass %s: %s", CLASS, error)
             self._class_turn = turn.postponed()
 
 
-async def add_class(api: KubernetesClient, *, is_new: bool) -> None:
+async def add_class(api: KubernetesClient) -> None:
     """Create the class unless its name is taken, and record that. Raises EngineError."""
     classes = [each["metadata"] for each in await api.list(KIND)]
     if all(each["name"] != CLASS for each in classes):
         has_default = any(each.get("annotations", {}).get(key) == "true" for each in classes for key in IS_DEFAULT)
-        is_default = not has_default and (is_new or not await _binds_without_class(api))
+        is_default = not has_default and not await _has_volume_without_class(api)
         await api.create(
             {
                 "apiVersion": "storage.k8s.io/v1",
@@ -135,9 +135,6 @@ async def add_class(api: KubernetesClient, *, is_new: bool) -> None:
     await api.apply({"kind": "ConfigMap", "metadata": {"namespace": NAMESPACE, "name": ADDED}})
 
 
-async def _binds_without_class(api: KubernetesClient) -> bool:
-    """Return True if a claim or a volume has no class. A default class would keep such claims from such volumes."""
-    for kind in ("PersistentVolumeClaim", "PersistentVolume"):
-        if any([each["spec"].get("storageClassName") is None async for each in api.scan(kind)]):
-            return True
-    return False
+async def _has_volume_without_class(api: KubernetesClient) -> bool:
+    """A default class would keep the claims that name no class from such a volume."""
+    return any([each["spec"].get("storageClassName") is None async for each in api.scan("PersistentVolume")])

@@ -62,15 +62,8 @@ class _Adoption:
         self._credentials = _credentials_of(first.host)
         before = await self._possessions()
         world.model.uid = (await self._owner.ask("GET", "/api/v1/namespaces/kube-system"))["metadata"]["uid"]
-        world.model.is_adopted = True
         await self._adopt(self._owner.machines)
         await check(world)
-        if self._random.random() < 0.5:
-            file = world.new_path("failover.yaml")
-            file.write_text("p2p: {failover: {enable: true}}\n")
-            await world.terminal.run("apply", str(file), "--yes")
-            world.model.define(replace(world.model.definition, enables_failover=True))
-            await check(world)
         self._require_starts(self._owner.machines, 2)
         await self._require_credentials()
         after = await self._possessions()

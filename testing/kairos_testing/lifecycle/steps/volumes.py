@@ -163,7 +163,6 @@ async def _create(world: World, host: Host) -> None:
     await asyncio.sleep(REPLICATION)
     model.volumes[claim] = Volume(export=world.new_path("export"))
     model.contents = replace(model.contents, claims=model.contents.claims | {claim})
-    await world.terminal.run("volume", "enable", "--yes")
     await write_and_back_up(world, claim, host)
     await _export(world, claim)
 
