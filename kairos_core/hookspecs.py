@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
     from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
     from kairos_core.interfaces.action import DashboardAction
+    from kairos_core.interfaces.extension import Extension
     from kairos_core.interfaces.job import Job
     from kairos_core.interfaces.loss import LossHandler
     from kairos_core.interfaces.peer_service import PeerService
@@ -142,3 +143,8 @@ def register_actions(register: Register[Sequence[DashboardAction]]) -> None:
 @hookspec
 def register_loss_handler(register: Register[LossHandler]) -> None:
     """Register what commands do for a plugin's data before they give up a machine, and after a loss or a rebuild."""
+
+
+@hookspec
+def register_extension(register: Register[Extension]) -> None:
+    """Register what a plugin does within other commands, such as further checks of `kairos doctor`."""

@@ -56,7 +56,7 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
     modules: list[str] = []
 
     def add(
-        distribution: str, source: str, *, value: str = "", version: str = "1.0", command: str = ""
+        distribution: str, source: str, *, value: str = "", version: str = "1.0", command: str = "", extends: str = ""
     ) -> list[EntryPoint]:
         module = distribution.replace("-", "_")
         modules.append(module)
@@ -65,6 +65,7 @@ def install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Install
         meta.mkdir()
         (meta / "METADATA").write_text(f"Metadata-Version: 2.1\nName: {distribution}\nVersion: {version}\n")
         declared = f"[kairos.commands]\n{command} = {module}\n" if command else ""
+        declared += f"[kairos.extensions]\n{extends} = {module}\n" if extends else ""
         (meta / "entry_points.txt").write_text(f"[kairos.plugins]\n{module} = {value or module}\n{declared}")
         importlib.invalidate_caches()
         return [

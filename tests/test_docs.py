@@ -358,7 +358,13 @@ def test_the_reference_lists_every_public_module() -> None:
 
 def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> None:
     checks = rows(DOCS / "reference" / "plugins.md")
-    for kind in set(Kind) - {Kind.COMMANDS, Kind.ROUTES, Kind.ACTIONS, Kind.LOSS_HANDLER}:  # no conformance check
+    for kind in set(Kind) - {
+        Kind.COMMANDS,
+        Kind.ROUTES,
+        Kind.ACTIONS,
+        Kind.LOSS_HANDLER,
+        Kind.EXTENSION,
+    }:  # no conformance check
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
         assert callable(getattr(import_module(module), function))
 

@@ -29,6 +29,7 @@ BUILT_IN = {
     Kind.COMMANDS: "vpn",
     Kind.ACTIONS: "dashboard",
     Kind.LOSS_HANDLER: "volumes",
+    Kind.EXTENSION: "failover",
 }
 
 

@@ -57,7 +57,8 @@ SAME_WORD = {
 @pytest.fixture(scope="module")
 def offers() -> list[Provider]:
     plugins = load_plugins()
-    return [offer for kind in Kind if kind is not Kind.COMMANDS for offer in plugins.offers(kind).values()]
+    kinds = [kind for kind in Kind if kind not in (Kind.COMMANDS, Kind.EXTENSION)]
+    return [offer for kind in kinds for offer in plugins.offers(kind).values()]
 
 
 def words_in(source: str, names: set[str]) -> set[str]:
@@ -141,3 +142,16 @@ def test_an_invalid_feature_or_service_declaration_is_refused_with_the_reason(
 ) -> None:
     with pytest.raises(Misuse, match=reason):
         Registrar("acme", "1").for_kind(Kind.NETWORK)("acme", int, **declared)
+
+
+def test_the_core_calls_no_route_of_a_plugin() -> None:
+    def resources(paths: Iterable[Path], pattern: str) -> set[str]:
+        return {name for path in paths for name in re.findall(pattern, path.read_text())}
+
+    core = [path for path in ROOT.glob("kairos_*/**/*.py") if "builtin" not in path.parts]
+    route = r'"/api/v1/([\w-]+)'
+    of_plugins = resources(ROOT.glob("plugins/*/kairos_*/**/routes.py"), route) - resources(core, route)
+    called = resources(core, r'(?:client|ApiClient\(\w*\))\.(?:get|text|delete|download)\("([\w-]+)"')
+    assert "key-holders" in of_plugins
+    assert "members" in called
+    assert called & of_plugins == set(), "use a hook: see hookspecs.py"

@@ -134,12 +134,13 @@ def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json:
 
 
 def _issue_for_user(**options: Any) -> None:
-    """Run the plugin command that prints a kubeconfig for a colleague."""
-    from kairos_app.cli.plugins.plugin_commands import find_plugin_command
+    """Let a plugin print a kubeconfig for a colleague."""
+    from kairos_app.cli.plugins.plugin_commands import find_extensions
+    from kairos_core.interfaces.extension import Extension, KubeconfigRequest
 
-    if (offer := find_plugin_command("get-kubeconfig.user")) is None:
+    if not (extensions := find_extensions(Extension.issue_kubeconfig)):
         raise ControlError("--user needs the built-in plugin `access`, which did not load. See: kairos plugins list")
-    click.get_current_context().invoke(offer.create(), **options)
+    extensions[0].issue_kubeconfig(KubeconfigRequest(**options))
 
 
 def fetch_kubeconfig(

@@ -95,6 +95,17 @@ class LossHandler:
     def recover(self, recovery: Recovery) -> None:
         """Bring back what was lost. The operator may repeat the command, so skip what is done."""
 
+    def why_has_keys(self, loss: Loss) -> str:
+        """Return why the machine has or had the cluster's keys, such as "is a former master", or "". Change nothing."""
+        return ""
+
+    def revocation_records(self, loss: Loss) -> Mapping[str, Any]:
+        """Return the values that `kairos revoke` signs after it has revoked the machine, by key.
+
+        A key that has a value keeps it, because the cluster may be a new one when the revocation is repeated.
+        """
+        return {}
+
     def change_key(self, change: KeyChange) -> None:
         """Seal for the new operator key what only a former one opens. The command may be repeated: skip what is done.
 

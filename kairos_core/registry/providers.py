@@ -14,6 +14,7 @@ import click
 from kairos_core.errors import ConfigError, KairosError, PluginError
 from kairos_core.hookspecs import Feature, Traits
 from kairos_core.interfaces import Discovery, Engine, LedgerStore, Network, Transport
+from kairos_core.interfaces.extension import Extension
 from kairos_core.interfaces.job import Job
 from kairos_core.interfaces.loss import LossHandler
 from kairos_core.interfaces.peer_service import PeerService
@@ -26,10 +27,7 @@ Model: TypeAlias = "type[Settings] | type[BaseModel]"
 """The class of a configuration section: derived from Settings, or from pydantic, which costs an agent 15 MB."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
-_COMMAND_NAME = re.compile(
-    rf"(cluster\.)?{_NAME.pattern}|doctor\.nodes|get-kubeconfig\.user|init\.from"
-    r"|build-archive\.for-upgrade|deploy\.operator-key"
-)
+_COMMAND_NAME = re.compile(rf"(cluster\.)?{_NAME.pattern}")
 _JOB_NAME = re.compile(rf"{_NAME.pattern}|p2p\.vpn\.firewall")
 _SERVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]*")
 _SECTION = re.compile(r"[a-z0-9][a-z0-9_-]*(\.[a-z0-9][a-z0-9_-]*)*")
@@ -49,6 +47,7 @@ class Kind(StrEnum):
     COMMANDS = "commands"
     ACTIONS = "actions"
     LOSS_HANDLER = "loss_handler"
+    EXTENSION = "extension"
 
     @property
     def hook(self) -> str:
@@ -68,7 +67,7 @@ class Kind(StrEnum):
         return "p2p.plugins." + keys.get(self.value, self.value)
 
 
-FOR_COMMANDS = (Kind.COMMANDS, Kind.LOSS_HANDLER)
+FOR_COMMANDS = (Kind.COMMANDS, Kind.LOSS_HANDLER, Kind.EXTENSION)
 """The kinds that run in commands, which do not read the configuration."""
 
 _TYPES: Mapping[Kind, type] = {
@@ -83,6 +82,7 @@ _TYPES: Mapping[Kind, type] = {
     Kind.COMMANDS: click.Command,
     Kind.ACTIONS: Sequence,
     Kind.LOSS_HANDLER: LossHandler,
+    Kind.EXTENSION: Extension,
 }
 
 _FEATURES: Mapping[Kind, tuple[Feature, ...]] = {

@@ -108,7 +108,7 @@ def test_a_missing_configuration_file_is_an_error() -> None:
 
 
 def test_plugin_templates_exist_for_all_kinds() -> None:
-    assert set(KINDS) == set(Kind) == {*PATTERNS, "routes", "commands", "actions", "loss_handler"}
+    assert set(KINDS) == set(Kind) == {*PATTERNS, "routes", "commands", "actions", "loss_handler", "extension"}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -140,7 +140,7 @@ def test_each_plugin_template_calls_an_existing_conformance_check_correctly(kind
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("kind", ["job", "peer_service", "routes", "commands", "actions", "loss_handler"])
+@pytest.mark.parametrize("kind", ["job", "peer_service", "routes", "commands", "actions", "loss_handler", "extension"])
 def test_the_generated_test_passes_for_every_kind_that_is_not_a_backend(
     kind: str, tmp_path: Path, run_project_tests: Callable[[Path], str]
 ) -> None:

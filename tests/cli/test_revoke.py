@@ -5,11 +5,14 @@ from types import SimpleNamespace
 import click
 import pytest
 from click.testing import CliRunner
+from kairos_fleet.cli import before_loss
 
 from kairos_app.api.client import NotFoundError
+from kairos_app.cli import loss_handlers
 from kairos_app.cli.security import revoke
 from kairos_app.cli.security.revoke import _announcement, _find
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.loss import Loss
 from kairos_core.model import PeerId
 
 PEER = str(PeerId(bytes(32)))
@@ -78,3 +81,18 @@ def test_the_plan_for_a_former_master_names_the_ca_for_https() -> None:
     subject = {"peer": PEER, "name": "stolen", "is_master": False, "alive": False}
     assert "kairos https untrust" in "".join(_announcement(subject, None, "was a master"))
     assert "https" not in "".join(_announcement(subject, None, ""))
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_only_the_first_revocation_records_which_keys_a_machine_has(
+    monkeypatch: pytest.MonkeyPatch, is_repeated: bool
+) -> None:
+    holders = {"machines": [{"peer": PEER, "reason": "is a former master", "uid": "new"}]}
+    monkeypatch.setattr(before_loss, "ApiClient", lambda _: SimpleNamespace(get=lambda _: holders))
+    values = {f"stolen-keys/{PEER}": {"name": "stolen", "uid": "old"}} if is_repeated else {}
+    signer = SimpleNamespace(book=SimpleNamespace(signed_values=lambda: values), set_value=values.__setitem__)
+    loss = Loss(api=None, peer=PEER, name="stolen")
+    assert loss_handlers.key_holder_reason(loss) == "is a former master"
+    revoke._record(signer, loss)
+    revoke._record(signer, Loss(api=None, peer="a worker"))
+    assert values == {f"stolen-keys/{PEER}": {"name": "stolen", "uid": "old" if is_repeated else "new"}}

@@ -20,9 +20,19 @@ SECRET_KEY = "a-secret-of-the-bucket"
 HOUR = 3600
 
 FETCH = """
-import sys
-from kairos_fleet.cli.offsite_restore import cluster_file
-print(cluster_file.main(sys.argv[1:], standalone_mode=False))
+import click
+from kairos_app.cli.offsite_access import service_options
+from kairos_app.cli.plugins.plugin_commands import fetch_cluster_file
+from kairos_core.interfaces.extension import ClusterFileRequest
+
+@click.command()
+@click.argument("destination")
+@click.option("--same-network", is_flag=True)
+@service_options
+def fetch(**options):
+    return fetch_cluster_file(ClusterFileRequest(**options))
+
+print(fetch.main(standalone_mode=False))
 """
 """The part of `kairos init --from` that reads the copy. Simulated machines lack the plugin with that command."""
 

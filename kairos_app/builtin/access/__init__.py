@@ -6,6 +6,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from kairos_core import Register, hookimpl
+from kairos_core.interfaces.extension import Extension
 from kairos_core.interfaces.loss import LossHandler
 
 if TYPE_CHECKING:
@@ -15,9 +16,13 @@ if TYPE_CHECKING:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("access", lambda: import_module("kairos_app.builtin.access.commands").access)
-    register("get-kubeconfig.user", lambda: import_module("kairos_app.builtin.access.commands").issue_kubeconfig)
 
 
 @hookimpl
 def register_loss_handler(register: Register[LossHandler]) -> None:
     register("colleagues", lambda: import_module("kairos_app.builtin.access.loss_handler").AccessLossHandler())
+
+
+@hookimpl
+def register_extension(register: Register[Extension]) -> None:
+    register("access", lambda: import_module("kairos_app.builtin.access.commands").AccessExtension())

@@ -25,6 +25,7 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import Progress, timeout_option
 from kairos_core import ApiServerUnavailableError, ControlError
+from kairos_core.interfaces.extension import Extension, KubeconfigRequest
 from kairos_core.yaml.parsers import load_yaml
 
 DEFAULT_ROLE = "view"
@@ -96,28 +97,25 @@ def revoke_access(name: str, api: str | None, as_json: bool, wait: float = DEFAU
         click.echo(advice)
 
 
-@click.command()
-def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairos get-kubeconfig`
-    *,
-    api: str | None,
-    network_id: str | None,
-    wait: float | None,
-    user: str,
-    role: str | None,
-    ttl: float | None,
-    namespaces: tuple[str, ...],
-    server: str | None,
-    as_json: bool = False,
-) -> None:
+class AccessExtension(Extension):
+    """Carries out `kairos get-kubeconfig --user`."""
+
+    def issue_kubeconfig(self, request: KubeconfigRequest) -> None:
+        _issue_kubeconfig(request)
+
+
+def _issue_kubeconfig(options: KubeconfigRequest) -> None:
     """Print a new kubeconfig for a user. The user's previous kubeconfig is revoked."""
-    ttl = DEFAULT_TTL if ttl is None else ttl
-    request = AccessRequest(user=user, role=role or DEFAULT_ROLE, ttl=ttl, namespaces=tuple(dict.fromkeys(namespaces)))
-    if server is not None:
-        connection.check_server(server)
-    client = ApiClient(api)
-    admin_kubeconfig = fetch_kubeconfig(client, network_id=network_id, wait=wait)
-    accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if wait is None else wait)
-    cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), server)
+    user = options.user
+    ttl = DEFAULT_TTL if options.ttl is None else options.ttl
+    namespaces = tuple(dict.fromkeys(options.namespaces))
+    request = AccessRequest(user=user, role=options.role or DEFAULT_ROLE, ttl=ttl, namespaces=namespaces)
+    if options.server is not None:
+        connection.check_server(options.server)
+    client = ApiClient(options.api)
+    admin_kubeconfig = fetch_kubeconfig(client, network_id=options.network_id, wait=options.wait)
+    accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if options.wait is None else options.wait)
+    cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), options.server)
     cluster_name = client.status()["network_id"]
     advice = connection.connection_advice(client, user, cluster["server"])
     failure = "No kubeconfig was created. Run the command again."
@@ -126,7 +124,7 @@ def issue_kubeconfig(  # noqa: PLR0913 - one parameter for each option of `kairo
     granted, token = accounts.run(lambda each: each.create(request), failure)
     _make_stdout_private()
     kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
-    if as_json:
+    if options.as_json:
         print_json(load_yaml(kubeconfig))
     else:
         click.echo(kubeconfig, nl=False)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
@@ -85,7 +84,7 @@ def doctor(  # noqa: PLR0913 - the options of the command
     own = set(map(_text_of, machine))
     findings = [*machine, *(finding for finding in agent if _text_of(finding) not in own)]
     if client and not no_loss_risks:
-        findings += _loss_risks(api)
+        findings += _cluster_findings(api)
         findings += map(_document, examine_operator_key(client))
     if bundle is not None:
         _write(bundle, paths, findings, api)
@@ -117,20 +116,21 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _report_others(node: str | None, bundle: Path | None, api: str | None, *, as_json: bool) -> None:
-    """Print the findings of one other machine, or the problems of all. A plugin's command fetches them."""
-    from kairos_app.cli.plugins.plugin_commands import find_plugin_command
+    """Print the findings of one other machine, or the problems of all. A plugin fetches them."""
+    from kairos_app.cli.plugins.plugin_commands import find_extensions
+    from kairos_core.interfaces.extension import Extension
 
-    if (offer := find_plugin_command("doctor.nodes")) is None:
+    if not (extensions := find_extensions(Extension.check_machines)):
         raise ControlError("no installed plugin can check other machines. Run: kairos plugins install --official fleet")
-    found = click.get_current_context().invoke(offer.create(), node=node, bundle=bundle, api=api)
+    found = dict(extensions[0].check_machines(api, node, bundle))
     if node is not None:
         [(name, findings)] = found.items()
-        _report([*findings, *_loss_risks(api, name)], as_json=as_json)
+        _report([*findings, *_cluster_findings(api, name)], as_json=as_json)
         return
     if as_json:
         print_json(found)
     else:
-        risks = [*_take_shared_note(found), *_loss_risks(api)]
+        risks = [*_take_shared_note(found), *_cluster_findings(api)]
         for name, findings in (*found.items(), *([("the cluster", risks)] if risks else ())):
             problems = [finding for finding in _without_repeats(findings) if finding["verdict"] != "ok"]
             lines = (f"  {line}" for finding in problems for line in _lines(finding))
@@ -220,13 +220,18 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
         return Finding("agent", verdict, str(error), Command(command), code="agent-unavailable")
 
 
-def _loss_risks(api: str | None, machine: str = "") -> list[dict[str, Any]]:
-    """Return what the loss of a machine would stop. A master works that out on request, so `doctor` lacks it."""
+def _cluster_findings(api: str | None, machine: str = "") -> list[dict[str, Any]]:
+    """Return what plugins find in the whole cluster. A plugin's error must not hide the other findings."""
+    from kairos_app.cli.plugins.plugin_commands import find_extensions
+    from kairos_core.interfaces.extension import Extension
+
+    findings: list[Finding] = []
     try:
-        findings: list[dict[str, Any]] = json.loads(ApiClient(api).text("loss-risks", query={"machine": machine}))
-    except (ControlError, ValueError):  # the agent is older, or lacks the plugin
-        return []
-    return findings
+        for extension in find_extensions(Extension.check_cluster):
+            findings += extension.check_cluster(api, machine)
+    except KairosError as error:
+        findings.append(Finding("cluster", Severity.NOTE, f"not checked: {error}", code="not-checked"))
+    return list(map(_document, findings))
 
 
 def _document(finding: Finding) -> dict[str, Any]:

@@ -12,7 +12,7 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.bridges.arrivals import ARRIVAL_TIMEOUT
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.loss_handlers import plan_loss, recover, save_before_loss
+from kairos_app.cli.loss_handlers import key_holder_reason, plan_loss, recover, save_before_loss
 from kairos_app.cli.machines.leave import wait_until_left
 from kairos_app.cli.machines.removal_checks import (
     Removal,
@@ -25,7 +25,6 @@ from kairos_app.cli.machines.removal_checks import (
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import print_json, print_result, printable, text_beside_json
 from kairos_app.cli.progress import Progress, confirm, ignore_budgets_option, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.security.key_holders import key_holder_reason
 from kairos_app.cli.signing import Signer
 from kairos_app.control.refusals import NOT_HEARD_YET
 from kairos_core.cluster.removal.leave_requests import LEAVE_REQUEST
@@ -95,7 +94,7 @@ def remove(  # noqa: PLR0913 - one parameter for each option
             signer.require_contact()
         loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait, name=name)
         with text_beside_json(as_json):
-            click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal), *drain.plan()))))
+            click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal, loss), *drain.plan()))))
             plan_loss(loss)
         warn_of_activities(client, [removal["peer"]])
         if not dry_run:
@@ -143,17 +142,17 @@ def _plan(removal: Removal) -> Iterator[str]:
     yield f"  - erase Kubernetes, its data and the identity on the machine{condition}"
 
 
-def _losses(client: ApiClient, removal: Removal) -> Iterator[str]:
+def _losses(client: ApiClient, removal: Removal, loss: Loss) -> Iterator[str]:
     """Yield the plan's lines about what goes with a machine."""
     yield from belongings(removal)
     yield from _volumes(client, removal["node"], "leave its local volumes behind", is_online=removal["alive"])
     if not removal["alive"]:
-        yield from _keys_on_disk(client, removal["peer"])
+        yield from _keys_on_disk(loss)
 
 
-def _keys_on_disk(client: ApiClient, peer: str) -> Iterator[str]:
+def _keys_on_disk(loss: Loss) -> Iterator[str]:
     """Yield the plan's line about an offline machine, which cannot erase its own keys."""
-    if reason := key_holder_reason(client, peer):
+    if reason := key_holder_reason(loss):
         yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
 
 

@@ -29,7 +29,7 @@ from kairos_core.registry.selection import selected_names
 
 KINDS = (
     *("discovery", "transport", "ledger_store", "network", "engine", "job", "peer_service"),
-    *("routes", "commands", "actions", "loss_handler"),
+    *("routes", "commands", "actions", "loss_handler", "extension"),
 )
 
 

@@ -3,10 +3,8 @@
 A plugin declares a command in the entry point group `kairos.commands`, as `"NAME - Help. [SECTION]" = "module"`.
 The optional SECTION is `hidden` or a key of `SECTIONS`; `[SECTION, linux]` marks a command that needs Linux, and
 `[SECTION, everyday]` one that `kairos --help` lists. The module implements `register_commands`, and is imported only
-when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`, and `doctor.nodes` lets `kairos
-doctor` check other machines. `init.from` returns the cluster's file for `kairos init --from`,
-`build-archive.for-upgrade` the archive for `kairos upgrade agent`, and `deploy.operator-key` the SSH logins for `kairos
-operator adopt`.
+when the command runs. The name `cluster.NAME` adds a subcommand to `kairos cluster`. The group `kairos.extensions`
+declares the methods of an `Extension` in the same way.
 
 A plugin without commands repeats its entry point in the group `kairos.without_commands`. A plugin that is in neither
 group is imported to find out.
@@ -19,14 +17,14 @@ from functools import cache
 from importlib.metadata import EntryPoint, EntryPoints, entry_points
 from typing import TYPE_CHECKING
 
-import click
-
 from kairos_app.cli.command_table import ALIASES, COMMANDS, FOR_NODES, HIDDEN, SECTIONS
 from kairos_core.errors import PluginError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
+    from kairos_core.interfaces.extension import ClusterFileRequest, Extension
     from kairos_core.registry.providers import Provider
 
 
@@ -90,20 +88,27 @@ def loss_handler_offers() -> dict[str, Provider]:
     return load_plugins(found=_installed().select(group="kairos.plugins")).offers("loss_handler")
 
 
-def fetch_cluster_file(  # noqa: PLR0913 - the options of the command
-    destination: str, *, name: str, endpoint: str, region: str, ca: str, same_network: bool = True, preferred: str = ""
-) -> str:
-    """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError.
+def find_extensions(method: Callable[..., object]) -> list[Extension]:
+    """Return the extensions that implement a method of `Extension`. No other plugin is imported. Raises KairosError.
 
-    Without `same_network`, the file gets a new token, for a rebuild. Without `name`, the cluster with the name
-    `preferred` is meant if the copy has one.
+    Kairos' own come first, so that installing a plugin replaces nothing where a command uses only one.
     """
-    if (offer := find_plugin_command("init.from")) is None:
+    from kairos_core.registry.builtin_names import is_own
+    from kairos_core.registry.registry import load_plugins
+
+    declaring = _installed().select(group="kairos.extensions", name=method.__name__)
+    offers = load_plugins(found=declaring).offers("extension").values()
+    extensions = (offer.create() for offer in sorted(offers, key=lambda offer: not is_own(offer.distribution)))
+    return [each for each in extensions if getattr(type(each), method.__name__) is not method]
+
+
+def fetch_cluster_file(request: ClusterFileRequest) -> str:
+    """Return the text of the cluster's file from the copy outside the cluster. Raises KairosError."""
+    from kairos_core.interfaces.extension import Extension
+
+    if not (extensions := find_extensions(Extension.fetch_cluster_file)):
         raise PluginError("--from needs the plugin fleet. Run: kairos plugins install --official fleet")
-    options = {"name": name, "endpoint": endpoint, "region": region, "ca": ca, "same_network": same_network}
-    if preferred:
-        options["preferred"] = preferred
-    return str(click.get_current_context().invoke(offer.create(), destination=destination, **options))
+    return extensions[0].fetch_cluster_file(request)
 
 
 def archive_for_upgrade(machine: str, given: Path | None, without: tuple[str, ...]) -> tuple[Path, list[str]]:
@@ -111,9 +116,10 @@ def archive_for_upgrade(machine: str, given: Path | None, without: tuple[str, ..
 
     `machine` is an architecture as uname(2) names it. Unless an archive is `given`, one is built.
     """
-    if offer := find_plugin_command("build-archive.for-upgrade"):
-        path, lines = click.get_current_context().invoke(offer.create(), machine=machine, given=given, without=without)
-        return path, lines
+    from kairos_core.interfaces.extension import Extension
+
+    if extensions := find_extensions(Extension.prepare_archive):
+        return extensions[0].prepare_archive(machine, given, without)
     if given is None:
         raise PluginError(
             "name an archive, or let the plugin deploy build one: kairos plugins install --official deploy"

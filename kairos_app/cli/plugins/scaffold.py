@@ -56,7 +56,13 @@ PATTERNS = {
     "peer_service": Pattern("service", PeerService, "peer_services.check_peer_service", template="peer_service"),
 }
 
-_WITHOUT_CLASS = {"commands": "command", "routes": "routes", "actions": "actions", "loss_handler": "loss_handler"}
+_WITHOUT_CLASS = {
+    "commands": "command",
+    "routes": "routes",
+    "actions": "actions",
+    "loss_handler": "loss_handler",
+    "extension": "extension",
+}
 """The template for each kind of plugin that has no abstract class."""
 
 
@@ -106,6 +112,7 @@ def _words(kind: str, name: str, pattern: Pattern | None) -> dict[str, str]:
         "function": name,
         "package": package,
         "distribution": package.replace("_", "-"),
+        "declarations": _filled("extension_points", {"package": package}) if kind == "extension" else "",
         "extra": "".join(f', "{need}"' for need in for_tests),
     }
     return {**words, **_class_words(name, pattern)} if pattern else words

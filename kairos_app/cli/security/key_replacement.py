@@ -13,7 +13,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 import click
 
@@ -25,7 +24,7 @@ from kairos_app.cli.configuration.renew_config import config_with_operator
 from kairos_app.cli.loss_handlers import change_key, find_exposures
 from kairos_app.cli.operator_key import has_former_keys, read_keys, successor_of
 from kairos_app.cli.output import printable
-from kairos_app.cli.plugins.plugin_commands import find_plugin_command
+from kairos_app.cli.plugins.plugin_commands import find_extensions
 from kairos_app.cli.progress import Progress, confirm
 from kairos_app.cli.security.rotate import find_members, labels, plan_rotation, rotate
 from kairos_app.cli.signing import Signer, read_book
@@ -33,6 +32,7 @@ from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
 from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.errors import ConfigError, ControlError, KairosError, PluginError
 from kairos_core.host.files import read_documents, read_text_file, write_whole
+from kairos_core.interfaces.extension import Extension, Login
 from kairos_core.interfaces.loss import Exposure, KeyChange
 from kairos_core.model import PeerId
 from kairos_core.trust.secret_versions import has_inherited_secret, orders_to_adopt
@@ -82,18 +82,6 @@ class Options:
     without: tuple[str, ...]
     yes: bool
     timeout: float
-
-
-class Login(Protocol):
-    """Root's access to a machine, from the plugin `deploy`. The methods raise KairosError."""
-
-    name: str
-
-    def exchange(self, request: bytes) -> bytes: ...
-
-    def write_key(self) -> None: ...
-
-    def restart(self) -> None: ...
 
 
 class _Machine:
@@ -162,11 +150,9 @@ def _new_key(summary: ConfigSummary) -> PeerId:
 
 
 def _log_in(hosts: Sequence[str], operator: PeerId) -> AbstractContextManager[Sequence[Login]]:
-    if (offer := find_plugin_command("deploy.operator-key")) is None:
+    if not (extensions := find_extensions(Extension.log_in)):
         raise PluginError("HOST needs the plugin deploy. Run: kairos plugins install --official deploy")
-    logins: AbstractContextManager[Sequence[Login]]
-    logins = click.get_current_context().invoke(offer.create(), hosts=hosts, operator=operator)
-    return logins
+    return extensions[0].log_in(hosts, operator)
 
 
 def _require_all(machines: Sequence[_Machine], operator: PeerId, without: Sequence[str]) -> None:

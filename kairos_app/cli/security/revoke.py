@@ -10,17 +10,17 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.cli.loss_handlers import warn_of_losses
+from kairos_app.cli.loss_handlers import key_holder_reason, revocation_records, warn_of_losses
 from kairos_app.cli.machines.removal_checks import find_removal, warn_of_erasure
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
-from kairos_app.cli.security.key_holders import key_holder_reason, record_theft
 from kairos_app.cli.security.rotate import CONFIRMATION_TIME, RotationPlan, find_row, plan_rotation, rotate
 from kairos_app.cli.signing import Signer
 from kairos_core.cluster.joining.node_name import kubernetes_name
 from kairos_core.cluster.machine_lookup import is_peer_id, other_cluster_message
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.loss import Loss
 from kairos_core.model import PeerId
 from kairos_core.trust.signed_orders import REVOKE, revoked_at
 
@@ -105,7 +105,8 @@ def revoke(  # noqa: PLR0913 - one for each option
     _check(subject, force=force)
     left_out = {PeerId.parse(each["peer"]) for each in (subject, *(_find(signer, name) for name in without))}
     plan = _plan(signer, left_out)
-    past = "" if subject["is_master"] else key_holder_reason(signer.client, subject["peer"])
+    loss = Loss(api=api, peer=subject["peer"], name=subject["name"])
+    past = "" if subject["is_master"] else key_holder_reason(loss)
     # A stolen node can call itself a bridge, so this changes only the text.
     is_laptop = not (subject["is_master"] or past or other) and _is_bridge(signer, subject)
     click.echo("\n".join(_announcement(subject, plan, past, other, is_laptop=is_laptop)))
@@ -128,7 +129,7 @@ def revoke(  # noqa: PLR0913 - one for each option
     if plan is not None:
         rotate(signer, plan, timeout)
     signer.confirm_undisputed()
-    record_theft(signer, subject["peer"], subject["name"])
+    _record(signer, loss)
     report = _await_report(signer, subject, timeout)
     if is_laptop and not (report.get("secrets") or report.get("message")):
         click.echo(OF_A_LAPTOP)
@@ -140,6 +141,14 @@ def revoke(  # noqa: PLR0913 - one for each option
             "the network secret was not rotated, so the revoked machine can rejoin with a new identity. See: kairos "
             "rotate"
         )
+
+
+def _record(signer: Signer, loss: Loss) -> None:
+    """Sign what plugins record about the revoked machine. The first record stays. Raises ControlError."""
+    signed = signer.book.signed_values()
+    for key, value in revocation_records(loss).items():
+        if key not in signed:
+            signer.set_value(key, value)
 
 
 def _find(signer: Signer, text: str) -> Subject:

@@ -20,6 +20,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Register, hookimpl
+from kairos_core.interfaces.extension import Extension
 
 if TYPE_CHECKING:
     import click
@@ -28,9 +29,7 @@ if TYPE_CHECKING:
 @hookimpl
 def register_commands(register: Register[click.Command]) -> None:
     register("deploy", lambda: import_module("kairos_deploy.deploy_command").deploy)
-    register("deploy.operator-key", lambda: import_module("kairos_deploy.key_change").log_in_for_key)
     register("build-archive", lambda: import_module("kairos_deploy.build_command").build_archive)
-    register("build-archive.for-upgrade", lambda: import_module("kairos_deploy.build_command").for_upgrade)
     register("fetch", lambda: import_module("kairos_deploy.fetch_command").fetch)
     register("init", lambda: import_module("kairos_deploy.init_command").init)
 
@@ -38,3 +37,8 @@ def register_commands(register: Register[click.Command]) -> None:
 @hookimpl
 def register_actions(register: Register[Sequence[Any]]) -> None:
     register("deploy", lambda: import_module("kairos_deploy.dashboard_actions").ACTIONS)
+
+
+@hookimpl
+def register_extension(register: Register[Extension]) -> None:
+    register("deploy", lambda: import_module("kairos_deploy.extension").DeployExtension())

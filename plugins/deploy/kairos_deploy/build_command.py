@@ -44,7 +44,6 @@ def build_archive(arch: str, without: tuple[str, ...] = (), official: bool = Fal
     click.echo(shipment.path)
 
 
-@click.command(hidden=True)
 def for_upgrade(machine: str, given: Path | None, without: tuple[str, ...]) -> tuple[Path, list[str]]:
     """Return the archive for kairos upgrade agent.
 

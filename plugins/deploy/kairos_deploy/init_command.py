@@ -21,6 +21,7 @@ from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import shell_program
 from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
 from kairos_core import ConfigError
+from kairos_core.interfaces.extension import ClusterFileRequest
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
@@ -221,9 +222,10 @@ def _set_aside(path: Path) -> None:
 def _fetch(path: Path, choices: Choices, source: str, service: dict[str, str], *, same_network: bool) -> ConfigFile:
     """Return the unsaved file from an outside copy. Raises KairosError."""
     preferred = name_from_selection(path)
-    text = fetch_cluster_file(
-        source, name=choices.name or "", preferred=preferred, same_network=same_network, **service
+    request = ClusterFileRequest(
+        destination=source, name=choices.name or "", preferred=preferred, same_network=same_network, **service
     )
+    text = fetch_cluster_file(request)
     config = ConfigFile.parse(path, text)
     if choices.nodes is not None:
         config = config.for_nodes(choices.nodes)

@@ -7,7 +7,7 @@ import re
 import tempfile
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import click
@@ -83,14 +83,8 @@ class Login:
         self._runner.run(self._machine.ssh.step("restart"))
 
 
-@click.command(hidden=True)
-def log_in_for_key(hosts: Sequence[str], operator: PeerId) -> AbstractContextManager[list[Login]]:
-    """Log in to the machines for kairos operator adopt."""
-    return _logged_in(hosts, operator)
-
-
 @contextmanager
-def _logged_in(hosts: Sequence[str], operator: PeerId) -> Iterator[list[Login]]:
+def logged_in(hosts: Sequence[str], operator: PeerId) -> Iterator[list[Login]]:
     """Log in to all machines, and check that their files can take the key. Raises KairosError."""
     with ExitStack() as stack:
         scratch = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="kairos-deploy-")))

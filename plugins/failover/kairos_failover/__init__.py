@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.extension import Extension
 from kairos_failover.job import FailoverJob, FailoverService
 from kairos_failover.settings import NAME, FailoverSettings
 
@@ -23,3 +24,8 @@ def register_peer_service(register: Register[PeerService]) -> None:
 @hookimpl
 def register_routes(register: Register[Sequence[object]]) -> None:
     register(NAME, lambda: import_module("kairos_failover.routes").ROUTES)
+
+
+@hookimpl
+def register_extension(register: Register[Extension]) -> None:
+    register(NAME, lambda: import_module("kairos_failover.extension").FailoverExtension())

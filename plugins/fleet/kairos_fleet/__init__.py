@@ -10,6 +10,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import Job, PeerService, Register, hookimpl
+from kairos_core.interfaces.extension import Extension
 from kairos_core.interfaces.loss import LossHandler
 from kairos_fleet.job import FleetJob, FleetService
 from kairos_fleet.restore.job import RestoreJob
@@ -44,12 +45,10 @@ def register_routes(register: Register[Sequence[object]]) -> None:
 def register_commands(register: Register[click.Command]) -> None:
     register("apply", lambda: import_module("kairos_fleet.cli.apply").apply)
     register("backup", lambda: import_module("kairos_fleet.cli.backup").group)
-    register("init.from", lambda: import_module("kairos_fleet.cli.offsite_restore").cluster_file)
     register("upgrade", lambda: import_module("kairos_fleet.cli.upgrade").group)
     register("rollout", lambda: import_module("kairos_fleet.cli.rollout").group)
     register("restart", lambda: import_module("kairos_fleet.cli.restart").restart)
     register("logs", lambda: import_module("kairos_fleet.cli.remote").logs)
-    register("doctor.nodes", lambda: import_module("kairos_fleet.cli.remote").doctor_nodes)
     register("restore", lambda: import_module("kairos_fleet.cli.restore").restore)
     register("cluster.move-master", lambda: import_module("kairos_fleet.cli.restore").move_master)
     register("cluster.definition", lambda: import_module("kairos_fleet.cli.definition").definition)
@@ -66,3 +65,8 @@ def register_actions(register: Register[Sequence[Any]]) -> None:
 def register_loss_handler(register: Register[LossHandler]) -> None:
     register(NAME, lambda: import_module("kairos_fleet.cli.before_loss").FleetLossHandler())
     register("fleet-offsite", lambda: import_module("kairos_fleet.cli.outside_copy_loss").OutsideCopyLossHandler())
+
+
+@hookimpl
+def register_extension(register: Register[Extension]) -> None:
+    register(NAME, lambda: import_module("kairos_fleet.cli.extension").FleetExtension())

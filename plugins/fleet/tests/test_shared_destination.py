@@ -14,6 +14,7 @@ from kairos_fleet.offsite.copy import KIND, Entry
 from kairos_fleet.recovery import outside
 
 from kairos_core import Identity
+from kairos_core.interfaces.extension import ClusterFileRequest
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, write_index
 from kairos_sdk.offsite.store import Store
@@ -49,18 +50,18 @@ async def write_copies(nas, *names):
             await write_index(store, index, IndexKey.derive(OPERATOR, bytes(16)), None)
 
 
-def fetch(place, *options):
-    return cluster_file.main([str(place), *options], standalone_mode=False)
+def fetch(place, **options):
+    return cluster_file(ClusterFileRequest(destination=str(place), **options))
 
 
 def test_a_cluster_is_found_and_listed_by_its_name(nas, capsys):
     asyncio.run(write_copies(nas, "north", "south"))
-    assert NORTH in fetch(nas, "--preferred=north")
-    assert SOUTH in fetch(nas, "--preferred=north", "--name=south")
+    assert NORTH in fetch(nas, preferred="north")
+    assert SOUTH in fetch(nas, preferred="north", name="south")
     with pytest.raises(FleetError, match=r"several clusters: north, south\. Choose one with --name"):
-        fetch(nas, "--preferred=drill")
+        fetch(nas, preferred="drill")
     with pytest.raises(FleetError, match="one of these: north, south"):
-        fetch(nas, "--name=east")
+        fetch(nas, name="east")
     list_outside(Destination(url=str(nas)), as_json=False)
     assert f"Cluster: north, with machines at {NORTH}\n" in capsys.readouterr().out
 
@@ -68,14 +69,14 @@ def test_a_cluster_is_found_and_listed_by_its_name(nas, capsys):
 def test_the_user_chooses_among_clusters_with_one_name(nas):
     asyncio.run(write_copies(nas, "kairos", "kairos"))
     with pytest.raises(FleetError, match="Give --from one of these") as refusal:
-        fetch(nas, "--preferred=north")
+        fetch(nas, preferred="north")
     advised = re.search(rf"(\S+): kairos, with machines at {NORTH}", str(refusal.value))[1]
-    assert NORTH in fetch(advised, "--preferred=north")
+    assert NORTH in fetch(advised, preferred="north")
 
 
 def test_a_damaged_file_neither_selects_nor_blocks_the_other_cluster(nas):
     asyncio.run(write_copies(nas, "north", "south"))
     (nas / cluster_directory("a" * 8) / "file.age").write_bytes(b"damaged")
     with pytest.raises(FleetError, match="no valid file"):
-        fetch(nas, "--preferred=north")
-    assert SOUTH in fetch(nas, "--preferred=south")
+        fetch(nas, preferred="north")
+    assert SOUTH in fetch(nas, preferred="south")

@@ -64,15 +64,8 @@ def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> 
         raise FleetError(f"cannot read the log of {machine.name}: {error}") from None
 
 
-@click.command()
-@click.argument("node", required=False, shell_complete=complete_nodes)
-@click.option("--bundle", type=click.Path(path_type=Path, dir_okay=False))
-@api_option
 def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict[str, Findings]:
-    """Check other machines.
-
-    `kairos doctor` calls this, and prints the findings that it returns by machine. Without NODE, it checks all.
-    """
+    """Return the findings of one other machine, or of all, by name. Raises KairosError."""
     client = ApiClient(api)
     remote = RemoteClient(client, Signer.require(client, "check another machine").key)
     cluster = RolloutClient(client)

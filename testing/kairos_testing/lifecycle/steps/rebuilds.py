@@ -32,8 +32,10 @@ _IF_LOST = re.compile("If that machine is lost: kairos (volume restore .* --from
 
 _INIT_FROM = """
 import sys
-from kairos_app.cli.plugins.plugin_commands import find_plugin_command
-print(find_plugin_command("init.from").create().main(sys.argv[1:], standalone_mode=False))
+from kairos_app.cli.plugins.plugin_commands import fetch_cluster_file
+from kairos_core.interfaces.extension import ClusterFileRequest
+destination, *options = sys.argv[1:]
+print(fetch_cluster_file(ClusterFileRequest(destination=destination, endpoint=options[-1] if options else "")))
 """
 """The part of `kairos init --from` that makes the file. Simulated machines lack the plugin with the rest."""
 
