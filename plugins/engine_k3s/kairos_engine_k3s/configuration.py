@@ -33,6 +33,11 @@ def read_configuration(disk: Disk, block: ServiceSettings) -> tuple[Argument, ..
     return merged_flags(map(_mapping, configuration_files(disk, block)))
 
 
+def configured_keys(disk: Disk, block: ServiceSettings) -> frozenset[str]:
+    """Return the keys as k3s' configuration files spell them, such as `l` for `log`. Raises EngineError."""
+    return frozenset(key.removesuffix("+") for file in configuration_files(disk, block) for key in _mapping(file))
+
+
 def configuration_files(disk: Disk, block: ServiceSettings) -> list[Path]:
     """Return k3s' configuration files in the order in which it reads them. The first may not exist."""
     main = disk.path(_file_of(block))

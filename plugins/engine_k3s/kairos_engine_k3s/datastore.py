@@ -21,7 +21,7 @@ from kairos_core.version import version_numbers
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
 from kairos_engine_k3s.cluster_settings import files_of
-from kairos_engine_k3s.configuration import read_configuration
+from kairos_engine_k3s.configuration import configured_keys, read_configuration
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.launch import ARGUMENTS, HOME, ISOLATED_LOG, MEMORY, Launch, launch_on
@@ -95,7 +95,7 @@ class K3sDatastore(Datastore):
             elif files.kind == "sqlite":
                 await files.add_database(server.path / SQLITE)
             else:
-                await save_etcd(files, self._program(), server.path, launch.port, directory / "scratch")
+                await save_etcd(files, self._program(), server, launch.port, directory / "scratch")
             return await self._finish(files, launch, server)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:
@@ -300,6 +300,7 @@ class K3sDatastore(Datastore):
             log=self._disk.path(ISOLATED_LOG),
             data_directory=self._disk.path(launch.data_directory),
             backdated=self._disk.path(launch.passwords),
+            config_keys=configured_keys(self._disk, self._parts.settings.in_force),
         )
 
     def _program(self) -> str:

@@ -35,6 +35,7 @@ from types import MappingProxyType
 from kairos_core import API_PORT, EngineError, NodePlan, Role, SecretStr, ServiceSettings
 from kairos_engine_k3s.arguments import (
     SECRET,
+    as_in_config,
     component_value,
     merge_arguments,
     parse_arguments,
@@ -95,7 +96,7 @@ class Launch:
     worker's configuration. `node_networks` contain the other nodes. `replaces_env` is the setting `replace_env`.
     `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
     k3s reads the `registry_files` when it starts. `mounts` is as in `Service`. `users_flags` are those from
-    the settings, without secrets.
+    the settings, without secrets. `config_keys` are the keys of the config file, as it spells them.
     """
 
     service: str
@@ -113,6 +114,7 @@ class Launch:
     registry_files: tuple[File, ...] = ()
     mounts: str = ""
     users_flags: tuple[str, ...] = field(default=(), repr=False, compare=False)
+    config_keys: frozenset[str] = field(default=frozenset(), kw_only=True)
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -171,7 +173,7 @@ class Launch:
         has_data = self.is_server and not self.has_external_database
         return Service(
             self.service,
-            self.arguments,
+            as_in_config(self.arguments, self.config_keys),
             self.environment,
             title=f"Lightweight Kubernetes ({self.arguments[0]})",
             documentation="https://k3s.io",

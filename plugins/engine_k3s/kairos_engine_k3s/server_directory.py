@@ -36,7 +36,7 @@ class ServerDirectory:
     """
 
     def __init__(self, disk: Disk, data_directory: str, snapshots: str = "") -> None:
-        self._disk = disk
+        self.disk = disk
         self.path = disk.path(f"{data_directory}/server")
         # k3s resolves a relative path in this directory.
         kept = [disk.path(name) if name.startswith("/") else self.path / name for name in (*_USERS, snapshots)]
@@ -81,7 +81,7 @@ class ServerDirectory:
 
     def _begin(self, needed: Sequence[str]) -> None:
         self.content.begin_replacement()
-        for path in map(self._disk.path, needed):
+        for path in map(self.disk.path, needed):
             if path.is_relative_to(self.path) and not path.exists() and (old := self.content.previous(path)).is_file():
                 path.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(old, path)

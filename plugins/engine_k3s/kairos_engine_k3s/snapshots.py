@@ -18,8 +18,11 @@ from pathlib import Path
 from secrets import token_hex
 
 from kairos_core import EngineError
+from kairos_engine_k3s.arguments import SNAPSHOT_ALIASES, as_in_config
+from kairos_engine_k3s.configuration import configured_keys
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
+from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.grpc import parts, stream, tls_context
 from kairos_sdk.datastore.operations import finish_in_thread
@@ -56,21 +59,21 @@ _ETCD_DIRECTORY = "db/etcd"
 _RESET_DONE = "restart without --cluster-reset"
 
 
-async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int, scratch: Path) -> None:
+async def save_etcd(files: SnapshotFiles, program: str, server: ServerDirectory, port: int, scratch: Path) -> None:
     """Add a snapshot of the running etcd. `scratch` is for temporary files. Raises EngineError, OSError.
 
     etcd is asked directly if k3s gives up on a large snapshot, or refuses because the token was rotated.
     """
     name = f"kairos-{token_hex(4)}"
-    # The command also reads config.yaml, and refuses to get a flag by both of its names.
     flags: tuple[str, ...] = (
-        f"--data-dir={server.parent}",
+        f"--data-dir={server.path.parent}",
         f"--etcd-snapshot-dir={scratch}",
         f"--name={name}",
         "--etcd-s3=false",
     )
-    # With a `log` in that file, it would print no error.
+    # The command also reads the default config.yaml. With a `log` there, it would print no error.
     flags += (f"--etcd-server=https://127.0.0.1:{port}", "--alsologtostderr")
+    flags = as_in_config(flags, configured_keys(server.disk, ServerSettings()), SNAPSHOT_ALIASES)
 
     def find() -> list[Path]:
         return list(scratch.glob(f"{name}-*"))
@@ -83,8 +86,9 @@ async def save_etcd(files: SnapshotFiles, program: str, server: Path, port: int,
         if not (is_refused or _GAVE_UP.search(str(error))):
             raise
         if is_refused or not await _is_saved_late(find):
+            client = [server.path / "tls/etcd" / each for each in _ETCD_CLIENT]
             try:
-                await download_etcd([server / "tls/etcd" / each for each in _ETCD_CLIENT], scratch / f"{name}-direct")
+                await download_etcd(client, scratch / f"{name}-direct")
             except OSError as failure:
                 advice = f" {_AFTER_ROTATION}" if is_refused else ""
                 reason = f"etcd sends no snapshot either: {str(failure) or 'no answer'}"

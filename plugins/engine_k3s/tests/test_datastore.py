@@ -146,6 +146,17 @@ async def test_a_linked_directory_keeps_the_data_through_a_conversion_and_a_rest
     assert not list(disk.glob("*.until-*"))
 
 
+async def test_a_k3s_whose_config_file_has_short_keys_is_backed_up_and_restored(machine: Make, tmp_path: Path) -> None:
+    master = machine("master")
+    data = master.root / "elsewhere"
+    seen = master.root / str(data).lstrip("/")  # the engine puts its root before all paths, and k3s does not
+    seen.parent.mkdir(parents=True)
+    seen.symlink_to(data)
+    master.write({"etc/rancher/k3s/config.yaml": f"l: {tmp_path}/k3s.log\nd: {data}\ns: ''\n"})
+    engine, _ = await begun(master, role=Role.CLUSTER_INIT)
+    await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
+
+
 async def test_a_k3s_that_logs_to_a_file_is_restored_with_its_charts_and_snapshots(
     machine: Make, tmp_path: Path
 ) -> None:

@@ -3,7 +3,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from kairos_engine_k3s.launch import HOME, launch_of
+from kairos_engine_k3s.launch import HOME, Launch, launch_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
 from kairos_core import Attachment, EngineError, Join, Manifest, NodePlan, Role, SecretStr
@@ -208,3 +208,9 @@ def test_backdating_the_passwords_is_no_reason_to_restart_k3s() -> None:
     plan = NodePlan(Role.MASTER, "a", Attachment(), cluster_token=SecretStr("t"))
     launch = launch_of(plan, ServerSettings(args=("--data-dir=/srv",)), AgentSettings())
     assert (launch.definition.backdated, launch.lasting.commands_before_start) == ("/srv/server/cred/passwd", ())
+
+
+def test_the_service_gets_a_flag_by_the_name_that_it_has_in_the_config_file() -> None:
+    launch = Launch("k3s", ("server", "--data-dir=/srv/k3s", "--log=/k3s.log"), {}, config_keys=frozenset({"d", "log"}))
+    assert launch.definition.arguments == ("server", "-d=/srv/k3s", "--log=/k3s.log")
+    assert launch.data_directory == "/srv/k3s"

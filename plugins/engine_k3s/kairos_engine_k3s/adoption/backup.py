@@ -39,7 +39,7 @@ async def back_up(installation: Installation, disk: Disk) -> str:
             await files.add_database(server.path / SQLITE)
         else:
             program = str(disk.path(installation.unit.command[0]))
-            await save_etcd(files, program, server.path, launch.port, draft / "scratch")
+            await save_etcd(files, program, server, launch.port, draft / "scratch")
         await finish_in_thread(files.add_keys, server.path, REQUIRED, OPTIONAL)
         await files.finish("k3s", "", "")  # verifies the data, and writes it to the disk
         await finish_in_thread(commit, draft, disk.path(target))
