@@ -212,9 +212,10 @@ check_hand_back() {
     k3s_adoption check-hand-back
 }
 
-# count_nodes: says nothing on a worker, or while the API server is down.
+# count_nodes DATA_DIRECTORY: says nothing on a worker, or while the API server is down.
+# Without the variable, k3s would unpack its programs again, into the default directory.
 count_nodes() {
-    if nodes=$(k3s kubectl get nodes -o name --request-timeout=20s 2>/dev/null); then
+    if nodes=$(K3S_DATA_DIR=$1 k3s kubectl get nodes -o name --request-timeout=20s 2>/dev/null); then
         say nodes "$(printf '%s\n' "$nodes" | grep -c .)"
     fi
 }

@@ -1,5 +1,8 @@
 """`kairos deploy --hand-back` takes only a whole cluster, also if its agents do not answer."""
 
+import json
+import subprocess
+from importlib.resources import files
 from types import SimpleNamespace
 
 import pytest
@@ -16,8 +19,10 @@ MEMBER = [*STOPPED, ("has", "service")]
 def machine(report, *, peer="", nodes=None):
     """Return a machine of a cluster with the members a and b. Only a server that runs counts `nodes`."""
 
-    async def step(name):
-        assert name == "count_nodes"
+    async def step(*call):
+        if call == ("k3s_adoption", "check-hand-back"):
+            return [("result", json.dumps({"data_directory": "/ssd/k3s"}))]
+        assert call == ("count_nodes", "/ssd/k3s")
         return [] if nodes is None else [("nodes", str(nodes))]
 
     found = Machine(SimpleNamespace(destination="host", step=step), 4)
@@ -57,3 +62,13 @@ async def test_a_list_that_may_lack_a_machine_is_refused(machines, reason):
 )
 async def test_the_whole_list_is_accepted_also_after_an_interrupted_run(machines):
     assert await check_all_are_named(machines) is None
+
+
+def test_the_nodes_are_counted_with_the_programs_in_the_data_directory(tmp_path):
+    k3s = tmp_path / "k3s"
+    k3s.write_text('#!/bin/sh\n[ "$K3S_DATA_DIR" = "/my ssd" ] && echo node/a && echo node/b\n')
+    k3s.chmod(0o755)
+    script = files("kairos_deploy").joinpath("remote.sh").read_text()
+    script += f"\nPATH={tmp_path}:$PATH; count_nodes '/my ssd'\n"
+    output = subprocess.run(["sh", "-s"], input=script, capture_output=True, text=True, check=True).stdout
+    assert output.split() == ["kairos:nodes=2"]
