@@ -306,7 +306,6 @@ async def add_machine_and_upgrade(site, kubectl, older, newer):
 
 
 async def restore_volume_and_cluster(site, kubectl):
-    await run(site, "kairos volume enable --yes")
     await eventually(lambda: site.sh("kairos volume backup default/shop"), 180)
     await kubectl.run("exec", "deployment/shop", "--", "sh", "-c", "echo second >/data/index.html")
     await until_page(site, "second")
