@@ -29,7 +29,7 @@ def test_every_python_package_has_the_same_version_as_kairos_core(project: Path)
     declared = tomllib.loads((project / "pyproject.toml").read_text())["project"]
     assert declared["version"] == __version__
     (core,) = (each for each in map(Requirement, declared["dependencies"]) if each.name == "kairos-core")
-    assert __version__ in core.specifier
+    assert str(core.specifier) == f"=={__version__}", "it uses internal names, which any release may change"
 
 
 def test_the_changelog_starts_with_the_current_version() -> None:
