@@ -3,7 +3,7 @@
 import os
 import re
 
-__all__ = ["MINIMUM_VERSION", "__version__", "commit", "is_older", "release_order", "version_numbers"]
+__all__ = ["__version__"]
 
 __version__ = "0.8.0"
 

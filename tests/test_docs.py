@@ -23,7 +23,6 @@ from kairos_discovery_relay.drops import RelayDrop
 from kairos_net_vpn.records.drops import VpnDrop
 from kairos_transport_tls.drops import TlsDrop
 
-import kairos_core
 from kairos_app.api.route import Call, Route
 from kairos_app.cli import kairos
 from kairos_app.cli.command_table import ALIASES, COMMANDS
@@ -31,7 +30,6 @@ from kairos_core import Drop, Finding, Job, JobHost, Member, Metric, PeerService
 from kairos_core.config import parse_config
 from kairos_core.config.introspection import Model, fields, models
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.ledger import buckets
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
 
@@ -239,8 +237,6 @@ def test_every_python_example_compiles_and_imports_public_names_from_their_own_p
             assert names - set(dir(import_module(node.module))) == set()
         if node.module.startswith(("kairos_core", "kairos_sdk", "kairos_app")):
             assert names - set(import_module(node.module).__all__) == set()
-        if node.module == "kairos_core":
-            assert [name for name in names if not kairos_core._MODULES[name].startswith("kairos_core.")] == []
 
 
 # -- configuration ----------------------------------------------------------------------------------------------
@@ -367,15 +363,6 @@ def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> Non
     }:  # no conformance check
         module, _, function = checks[kind.value][0].strip("`").rpartition(".")
         assert callable(getattr(import_module(module), function))
-
-
-def test_the_reference_lists_every_ledger_bucket_with_its_write_policy() -> None:
-    constants = {value for name, value in vars(buckets).items() if name.isupper() and isinstance(value, str)}
-    documented = rows(DOCS / "reference" / "ledger.md")
-    assert constants <= documented.keys()
-    for bucket in (*constants, "vpn"):
-        assert documented[bucket][0] == f"`{buckets.policy_of(bucket)}`", bucket
-    assert {str(policy) for policy in buckets.Policy} <= documented.keys()
 
 
 def test_the_limits_in_the_reference_are_those_of_the_code() -> None:

@@ -15,7 +15,6 @@ from kairos_core.version import MINIMUM_VERSION, is_older, version_numbers
 if TYPE_CHECKING:
     from kairos_app.api.status import StatusDocument
 
-__all__ = ["check_version", "member_versions", "refuse_old_versions"]
 
 _SHOWN = 5
 

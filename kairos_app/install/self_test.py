@@ -27,8 +27,8 @@ from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_sdk.engine.supported_versions import UPGRADE_FIRST
 
 _TIMEOUT = 60.0
-_NOT_IMPORTED = ("__main__", "kairos_core.testing", "kairos_core.system.windows")
-"""Parts of the names of programs, of the test kit's old path, and of the modules for Windows."""
+_NOT_IMPORTED = ("__main__", "kairos_core.system.windows")
+"""Parts of the names of programs, and of the modules for Windows."""
 
 
 def self_test() -> Iterator[str]:

@@ -104,9 +104,9 @@ class Provider:
     version: str
     feature: Feature | None = None
     services: tuple[str, ...] = ()
-    needs_root: bool = field(default=True, kw_only=True)
-    essential: bool = field(default=False, kw_only=True)
-    declares_root: bool = field(default=False, kw_only=True)  # the plugin has given `needs_root`
+    needs_root: bool = True
+    essential: bool = False
+    declares_root: bool = False  # the plugin has given `needs_root`
 
     def create(self, settings: Mapping[str, object] | None = None, **extra: Any) -> Any:
         """Create the provider by calling its factory with its settings and `extra` arguments, such as a directory.

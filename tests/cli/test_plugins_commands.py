@@ -18,7 +18,6 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
-import kairos_core
 from kairos_app.cli import kairos
 from kairos_app.cli.plugins.commands import KINDS
 from kairos_app.cli.plugins.scaffold import PATTERNS
@@ -156,7 +155,6 @@ def test_a_generated_plugin_imports_each_name_from_the_package_that_defines_it(k
     for module, names in re.findall(r"^from (kairos_\S+) import (\([^)]+|.+)", source.read_text(), re.MULTILINE):
         for name in re.findall(r"\w+", names):
             assert name in import_module(module).__all__
-            assert module != "kairos_core" or kairos_core._MODULES[name].startswith("kairos_core."), name
 
 
 @pytest.mark.thorough

@@ -55,7 +55,7 @@ class Mirrored(LabFleet):
 
     async def wait_until_ready(self, timeout=300):
         await until(self.nodes, lambda seen: all(each["me"]["engine"] == "ready" for each in seen), timeout, "ready")
-        script = "from kairos_core import ApiClient; print(len(ApiClient(None).get('inventory')))"
+        script = "from kairos_app.api.client import ApiClient; print(len(ApiClient(None).get('inventory')))"
 
         async def has_inventory():
             done = await self.laptop.machine.run(sys.executable, "-c", script, check=False)

@@ -230,7 +230,7 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     client = ApiClient(api)
     client.catch_up()
     plan = _read_replacement(client, name, successor)
-    drain = find_drain(client, *_drained_nodes(client, plan), ignore_budgets=ignore_budgets)
+    drain = find_drain(client, *_drained_nodes(plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
         with text_beside_json(as_json):
@@ -275,7 +275,7 @@ def _read_replacement(client: ApiClient, name: str, successor: str) -> Removal:
         progress.pause()
 
 
-def _drained_nodes(client: ApiClient, plan: Removal) -> Iterator[str]:
+def _drained_nodes(plan: Removal) -> Iterator[str]:
     """Yield the Nodes that a replacement still has to drain: that of the dead machine, and the successor's own."""
     own = plan["successor_node"]
     if plan["state"] == "replaced" or own == plan["request"]["node"]:  # the successor has taken the name

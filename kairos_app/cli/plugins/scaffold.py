@@ -9,7 +9,7 @@ from __future__ import annotations
 import inspect
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from importlib.resources import files
 from pathlib import Path
 from string import Template
@@ -41,7 +41,7 @@ class Pattern:
     check: str  # module.function in kairos_testing
     needs_directory: bool = False
     is_async: bool = True
-    template: str = field(default="provider", kw_only=True)
+    template: str = "provider"
 
 
 PATTERNS = {

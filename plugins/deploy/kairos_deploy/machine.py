@@ -53,18 +53,18 @@ class AgentStatus:
     cluster_id: str = ""
     problem: str = ""  # the agent's own summary and its fix, if something is wrong
     nodes: int = 0  # the live nodes that the agent sees, including itself
-    name: str = field(default="", kw_only=True)
-    lost_masters: tuple[str, ...] = field(default=(), kw_only=True)  # not answering, if too few others are online
-    has_master: bool = field(default=True, kw_only=True)  # online or not
-    lacks_pod_network: bool = field(default=False, kw_only=True)
-    generation: int = field(default=0, kw_only=True)
-    address: str = field(default="", kw_only=True)
-    members: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # each node's peer and name
-    versions: tuple[tuple[str, str], ...] = field(default=(), kw_only=True, compare=False)  # its name and its Kairos
-    activities: tuple[str, ...] = field(default=(), kw_only=True, compare=False)  # the titles of the work in progress
-    has_problems: bool = field(default=False, kw_only=True)
-    restart: str = field(default="", kw_only=True)  # what this master's restart of Kubernetes does, or waits for
-    is_engine_settled: bool = field(default=False, kw_only=True)  # Kubernetes has tried the agent's configuration
+    name: str = ""
+    lost_masters: tuple[str, ...] = ()  # not answering, if too few others are online
+    has_master: bool = True  # online or not
+    lacks_pod_network: bool = False
+    generation: int = 0
+    address: str = ""
+    members: tuple[tuple[str, str], ...] = field(default=(), compare=False)  # each node's peer and name
+    versions: tuple[tuple[str, str], ...] = field(default=(), compare=False)  # its name and its Kairos
+    activities: tuple[str, ...] = field(default=(), compare=False)  # the titles of the work in progress
+    has_problems: bool = False
+    restart: str = ""  # what this master's restart of Kubernetes does, or waits for
+    is_engine_settled: bool = False  # Kubernetes has tried the agent's configuration
 
     @classmethod
     def parse(cls, text: str) -> AgentStatus:

@@ -114,7 +114,7 @@ class Launch:
     registry_files: tuple[File, ...] = ()
     mounts: str = ""
     users_flags: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    config_keys: frozenset[str] = field(default=frozenset(), kw_only=True)
+    config_keys: frozenset[str] = frozenset()
 
     @property
     def effective(self) -> tuple[str, ...]:
