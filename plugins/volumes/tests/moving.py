@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 from kairos_volumes import orders, steps
 from kairos_volumes.claims import MACHINES, RESTORE, annotations_of
-from kairos_volumes.restore import director, switch
+from kairos_volumes.restore import director, pod_stopping, switch
 from kairos_volumes.restore.director import Director
 from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.restore.saved_volumes import is_current, saved_volume
@@ -59,6 +59,7 @@ class World(KubernetesClient):
         monkeypatch.setattr(orders, "cancellations", lambda host: self.cancelled)
         monkeypatch.setattr(steps, "writers", lambda directory: set())
         monkeypatch.setattr(director, "PAUSE", 0)
+        monkeypatch.setattr(pod_stopping, "PAUSE", 0)
         monkeypatch.setattr(switch, "BIND_TIME", 0)
 
     async def start(self):

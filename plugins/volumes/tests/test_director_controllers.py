@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_volumes.claims import RESTORE, annotations_of
-from kairos_volumes.restore import director
+from kairos_volumes.restore import pod_stopping
 from kairos_volumes.restore.switch import BIND_COMPLETED
 
 from plugins.volumes.tests.moving import MOVED, NAMES, UNCHANGED, World
@@ -113,7 +113,7 @@ async def test_a_pod_may_take_its_whole_grace_period_to_stop(world, monkeypatch,
             await remove(item, **options)
 
     monkeypatch.setattr(world, "remove", stop_after_half_an_hour)
-    monkeypatch.setattr(director, "time", SimpleNamespace(monotonic=lambda: now, time=time.time))
+    monkeypatch.setattr(pod_stopping, "time", SimpleNamespace(monotonic=lambda: now, time=time.time))
     await world.patch("Pod", "default", "db", {"spec": {"terminationGracePeriodSeconds": grace_period}})
     await world.direct()
     assert annotations_of(world._answer("GET", VOLUME))[RESTORE].startswith(result)
