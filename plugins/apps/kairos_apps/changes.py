@@ -28,7 +28,7 @@ class Action(Enum):
     """Create the Secret with the key of the cluster's CA."""
 
     REMOVE_TLS = auto()
-    """Remove the tls section that Kairos 0.3.0 has added to a user's Ingress."""
+    """Remove a tls section that Kairos has left in a user's Ingress."""
 
 
 class Target(NamedTuple):

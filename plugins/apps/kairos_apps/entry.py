@@ -68,7 +68,7 @@ class Rows:
 def with_problems(entry: dict[str, Any], problems: Sequence[Problem]) -> dict[str, Any]:
     """Add the first problems to an entry, and count the others.
 
-    Their codes, subjects and commands have a list of their own, because 0.3.0 ignores a longer row.
+    Their codes, subjects and commands have a list of their own, because readers ignore a longer row.
     """
     shown = list(problems[:MAX_PROBLEMS])
     room = MAX_ENTRY - _size_of(list(entry.values()))

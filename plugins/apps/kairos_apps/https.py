@@ -100,7 +100,7 @@ def _has_certificate(client: ApiClient, host: str) -> bool:
 
 
 def _is_signing(client: ApiClient, host: str) -> bool:
-    """Return True once the master uses the CA, even if this host gets no certificate. An old master cannot say so."""
+    """Return True once the master uses the CA, even if this host gets no certificate."""
     reports = matching(get_reports(client, host), host)[:1]
     return any(each.has_certificate or (each.kind and not each.lacks_authority) for each in reports)
 

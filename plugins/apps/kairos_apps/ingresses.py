@@ -24,7 +24,7 @@ OWNER = "kairos-apps"
 """The value of the label MANAGED_BY on the objects that this plugin writes, and their field manager."""
 
 FORMER_MANAGER = "unknown"
-"""The field manager that the API server has recorded for Kairos 0.3.0, which named none."""
+"""The field manager that the API server has recorded for the fields that Kairos wrote without naming one."""
 
 OPT_OUT = "kairos.io/https"
 """An annotation. With the value "false", the object's hosts get no certificate from Kairos."""
@@ -64,8 +64,8 @@ class Ingress:
     has all Secrets that the object names, and whether Kairos may fill them. `no_https` says why its hosts get no
     certificate from Kairos, and `problem` why it is not routed. `without_paths` has the hosts whose rules have none.
 
-    It `is_own` if Kairos has created it, for the Ingress with the UID `owner`. It `has_added_tls` if Kairos 0.3.0 has
-    written its tls section.
+    It `is_own` if Kairos has created it, for the Ingress with the UID `owner`. It `has_added_tls` if its tls section
+    is one that Kairos has left there.
 
     `custom_backends` has the hosts of other domains, and `custom_tls` those of them that are served over HTTPS.
     """

@@ -40,7 +40,7 @@ def decide(requests: Mapping[str, Request], held: Mapping[str, str], check: Call
 
     def priority(key: str) -> tuple[bool, bool, str, str]:
         request = requests[key]
-        # A Service with addresses and no record got them from an older release, or the record was deleted.
+        # A Service with addresses and no record got them before any were recorded, or its record was deleted.
         is_unrecorded = request.is_served and key not in held
         return not is_unrecorded, not request.is_served, request.created, key
 

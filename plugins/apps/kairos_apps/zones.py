@@ -110,7 +110,7 @@ class _Sites:
     def of(self, name: str, node: Node) -> str | None:
         """Return the site of a Node's machine, or None if that is not clear.
 
-        The address comes first: any member can claim a Node's name, and older agents report none.
+        The address comes first: any member can claim a Node's name.
         """
         found = [site for address in set(node.addresses) for site in self._by_address.get(address, ())]
         found = found or self._by_node.get(name, [])

@@ -380,7 +380,7 @@ async def test_only_a_tls_section_that_kairos_alone_has_written_is_removed(maste
     async def has_tls():
         return "tls" in (await master.api.get(KIND, "default", "shop"))["spec"]
 
-    # 0.3.0 leaves a certificate, the section, and no second Ingress. A section without a certificate goes at once.
+    # The cluster has a certificate, the section, and no second Ingress. A section without a certificate goes at once.
     await master.add("shop", "shop.kairos")
     await master.enable()
     await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})

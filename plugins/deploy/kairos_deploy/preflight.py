@@ -198,9 +198,8 @@ async def describe_problems(machine: Machine) -> list[str]:
 
 
 def _has_temporary_rules(problem: Finding) -> bool:
-    """Return True if a firewall is opened with rules that nothing saves. An older doctor lists no commands."""
-    commands = problem.commands or (problem.remedy,)
-    return any(each.partition(" ")[0].startswith(("nft", "iptables", "ip6tables")) for each in commands)
+    """Return True if a firewall is opened with rules that nothing saves."""
+    return any(each.partition(" ")[0].startswith(("nft", "iptables", "ip6tables")) for each in problem.commands)
 
 
 async def examine_machines(

@@ -71,8 +71,7 @@ class RelayList:
 
         since u32 | HOST:PORT of each relay in ASCII, with spaces between | zeros
 
-    The data is split into pieces of 22 bytes. Each fills a record slot whose `who` is zero, which older versions skip
-    as padding.
+    The data is split into pieces of 22 bytes. Each fills a record slot whose `who` is zero.
     """
 
     since: int = 0
@@ -114,7 +113,7 @@ class RequestSlot:
 
         author 4 | "p4" | since u32 | 0xff | body 15 | 0x0001
 
-    Up to version 0.4.0, this reads as a record with a multicast address, and is skipped.
+    The byte 0xff would begin a multicast address, so no record of a member looks like this.
     """
 
     since: int

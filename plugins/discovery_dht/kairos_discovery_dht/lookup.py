@@ -6,7 +6,7 @@ counts. The lookup is done when the CLOSEST responsive nodes have replied. Sourc
 
 A node can claim any ID, so a few hosts could pose as all the nodes near a target. A lookup therefore also follows the
 CLOSEST nodes whose IDs match their addresses (BEP 42). The others still count: many honest nodes have such IDs, as do
-all nodes of a private DHT, and older versions of Kairos write to the closest nodes of any kind.
+all nodes of a private DHT.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bt
 """The public bootstrap hosts, run by libtorrent, Transmission and Ouinet."""
 
 FORMER_ENTRIES = ("dht.libtorrent.org:25401", "dht.transmissionbt.com:6881", "router.bittorrent.com:6881")
-"""The bootstrap hosts in contact files of older versions. The last one no longer answers."""
+"""Other bootstrap hosts that a stored file of contacts may have for the public DHT. The last one no longer answers."""
 
 PROBING_TOPIC = "probing"
 """The ledger topic of the requests for NAT probing. It is empty while all members are at one site."""

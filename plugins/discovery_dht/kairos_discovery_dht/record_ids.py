@@ -2,7 +2,7 @@
 
     who: the first 4 bytes of the member's public key | "n" for a node, "b" for a bridge | "4" or "6"
 
-A restarted member therefore replaces its own record. Up to version 0.4.0, `who` is random.
+A restarted member therefore replaces its own record.
 """
 
 from __future__ import annotations

@@ -56,7 +56,7 @@ def scene(public):
     return Scene(public)
 
 
-@pytest.mark.parametrize("writer", [OTHER, None], ids=["current", "version 0.4.0"])
+@pytest.mark.parametrize("writer", [OTHER, None], ids=["known by its key", "known by its address"])
 def test_a_listed_node_is_reported_until_it_answers(scene, writer):
     other = scene.add(2, writer)
     assert scene.unanswered() == {other.address}

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from kairos_discovery_dht.address_record import AddressList, Record
-from kairos_discovery_dht.bencode import decode, encode
+from kairos_discovery_dht.bencode import encode
 from kairos_discovery_dht.bootstrap import BootstrapNode
 from kairos_discovery_dht.contacts import Contacts
 from kairos_discovery_dht.external_address import PING_SIZE
@@ -103,16 +103,8 @@ def test_an_outdated_write_pays_for_one_reply_with_the_item(source):
     assert ask(store, source, b"get", target=PAGE.target).item == {}
 
 
-def without_tc(reply):
-    """Return a reply as 0.6.0 understands it."""
-    message = decode(reply)
-    message.get(b"r", {}).pop(b"tc", None)
-    return encode(message)
-
-
 @pytest.mark.parametrize("host", ["192.88.99.{}", "3ffe:{}::1"])
-@pytest.mark.parametrize("older", [0, 1, 3])
-def test_members_find_each_other_through_a_relay_even_if_they_do_not_pad(host, older):
+def test_members_find_each_other_through_a_relay_that_sends_no_more_than_it_receives(host):
     relay, relay_address = BootstrapNode(), Address(host.format(9), 443)
     members = {}
     found = {}
@@ -123,13 +115,13 @@ def test_members_find_each_other_through_a_relay_even_if_they_do_not_pad(host, o
             member = Rendezvous(lambda _: b"s" * 32, [relay_address], Contacts(), random.Random(tick))
             member.use(RendezvousNames(("now",), frozenset({"now"})), now)
             members[Address(host.format(len(members) + 1), 7373)] = member
-        for number, (address, member) in enumerate(members.items()):
+        for address, member in members.items():
             member.is_lonely = not found.get(address)
             member.handle_timer(now, 1e9 + now)
             for query, _ in list(member.datagrams_to_send()):
                 reply = relay.answer(query, address, now)
                 balance += len(query) - len(reply)
                 assert balance >= 0
-                member.receive(without_tc(reply) if number < older else reply, relay_address, now, 1e9 + now)
+                member.receive(reply, relay_address, now, 1e9 + now)
             found.setdefault(address, set()).update(member.addresses_found())
     assert found == {address: members.keys() - {address} for address in members}

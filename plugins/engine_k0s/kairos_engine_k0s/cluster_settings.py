@@ -144,8 +144,8 @@ class K0sClusterSettings(NestedSettings):
     def _with_database(self, settings: list[ClusterSetting], external_db: str) -> list[ClusterSetting]:
         """Add the keys that `EXTERNAL_DB` stands for.
 
-        Their values have its path, so that versions up to 0.6.0 skip them. These would let an inherited key override a
-        machine's own `EXTERNAL_DB`, and so undo a change of the password.
+        Their values have its path, so that a machine's own `EXTERNAL_DB` overrides them. An inherited key would
+        otherwise undo a change of the password.
         """
         names = {each.name for each in settings}
         keys = {_STORAGE: "kine", _DATA_SOURCE: external_db} if external_db else {}

@@ -54,7 +54,7 @@ def announces_balancer(joined: SecretStr) -> bool:
 
 
 def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
-    """Return the pod CIDRs in a join token, one per IP version. Return None for older tokens, which contain none."""
+    """Return the pod CIDRs in a join token, one per IP version. Return None if it has none."""
     try:
         return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
     except (ValueError, KeyError, TypeError, RecursionError):

@@ -119,9 +119,9 @@ async def test_the_only_master_is_not_ready_for_others_until_it_has_the_load_bal
 async def test_a_worker_that_has_the_load_balancer_does_not_restart_when_a_master_announces_it(machine: Make) -> None:
     worker = machine("worker")
     _, join = await begun(machine("first"))
-    of_older_master = json.loads(join.token.get_secret_value())
-    assert of_older_master.pop("balancer")
-    working = await joined(worker, Role.WORKER, replace(join, token=SecretStr(json.dumps(of_older_master))))
+    unannounced = json.loads(join.token.get_secret_value())
+    assert unannounced.pop("balancer")
+    working = await joined(worker, Role.WORKER, replace(join, token=SecretStr(json.dumps(unannounced))))
     pid = worker.pid("k0sworker")
     await working.apply(worker.plan(Role.WORKER, join))
     assert (await working.status()).state is EngineState.READY

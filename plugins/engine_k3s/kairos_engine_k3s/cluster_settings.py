@@ -30,8 +30,8 @@ from kairos_sdk.service.nested_settings import shown_value
 
 _DATABASE = "--datastore-endpoint"
 _EXTERNAL_DB = "external-db"
-"""Stands for `EXTERNAL_DB` in a saved value of `_DATABASE`; k3s has no such flag. Versions up to 0.6.0 skip that value.
-They would let an inherited flag override a machine's own `EXTERNAL_DB`, and so undo a change of the password."""
+"""Stands for `EXTERNAL_DB` in a saved value of `_DATABASE`; k3s has no such flag.
+An inherited flag would override a machine's own `EXTERNAL_DB`, and so undo a change of the password."""
 
 _ITEMS = ("disable", "tls-san")
 _LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-taint")

@@ -181,7 +181,7 @@ class Installer:
         applied = self._disk.read(VERSION_SETTING)
         if applied is not None:
             return applied == self._install.version
-        # Without a record, an older agent or another tool may have run this k3s. The masters may run it too.
+        # Without a record, this k3s may still have run, as under another tool. The masters may run it too.
         has_run = bool(self._disk.state().service) or self._disk.path(f"{DATA_DIRECTORY}/server/db").exists()
         return has_run or installed == self.upgrader.cluster_version
 

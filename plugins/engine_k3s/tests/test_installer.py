@@ -266,7 +266,7 @@ async def test_k3s_gets_a_cache_of_imports_beside_an_archive_from_kairos(disk: D
     cache.write_text("{}")
     await made(disk, source=source).provide_images("/data")
     assert cache.read_text() == "{}"
-    cache.unlink()  # as after an installation by 0.6.0, whose source is gone
+    cache.unlink()  # an installation without a kept copy, whose source is gone
     await made(disk).provide_images("/data")
     assert cache.exists()
 

@@ -40,7 +40,7 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
     with suppress(OSError, ValueError):
         before = read_intact(file).decode()
     try:
-        # Without the file, an older agent has started this Kubernetes, or the file was damaged. It must not restart.
+        # Without the file, as after damage, a Kubernetes that is already installed must not restart.
         is_restoring = is_master and bool(cluster.origin) and not cluster.has_data and before != place
         if is_restoring or before not in (None, place) or await host.engine.service() is None:
             was_master = before is not None and before.startswith(f"{cluster.id} master ")

@@ -132,7 +132,7 @@ class Progress:
     """A node's published restore progress: its control plane's state, and its answer to the last request.
 
     `message` is the reason of a failure, or the result of a task that is done. `code` tells programs the
-    reason: `NO_RELEASE`, or "other". It is empty without a failure, and from 0.3.0.
+    reason: `NO_RELEASE`, or "other". It is empty without a failure.
     A master `is_starting` until its Kubernetes is ready for the first time in this generation.
 
     After a restore or a growth, the master `is_ready` only once its API server has shown the right data. If it has

@@ -12,8 +12,8 @@ NAME = "fleet"
 Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor", "certificates"]
 """The things that the operator, or the agent itself, can do on a machine from afar."""
 
-EXTERNAL_BACKUPS = "external-backups"
-"""In the `accepts` of an agent that can restore the backup of a cluster with an external database."""
+_FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups")
+"""What every agent can do. The agents and commands of 0.8.0 use these features only if `accepts` names them."""
 
 
 class FleetSettings(Settings):
@@ -24,14 +24,8 @@ class FleetSettings(Settings):
 
     @property
     def accepts(self) -> tuple[str, ...]:
-        """The names of the remote operations that this machine allows.
-
-        Three names are always included. "turns" means that this agent coordinates its restarts with the masters,
-        "definition" that it keeps the cluster's definition, and "offsite" that it can write the outside copy.
-        With "copy-owner", it follows `kairos_sdk.offsite_owner`. See also `EXTERNAL_BACKUPS`.
-        """
-        features = ("turns", "definition", "offsite", "copy-owner", EXTERNAL_BACKUPS)
-        return (*features, *(each for each in get_args(Ability) if each not in self.refuse))
+        """The names of the remote operations that this machine allows."""
+        return (*_FEATURES, *(each for each in get_args(Ability) if each not in self.refuse))
 
 
 class BackupSettings(Settings):

@@ -74,9 +74,7 @@ def test_a_changed_or_removed_list_keeps_the_machines_own_items(tmp_path: Path) 
     assert plan({}, first, []) == (f'+ {ENDPOINT}: ["a"]',)
 
 
-@pytest.mark.parametrize(
-    "answer", [ControlError("too old for this request"), [1], [["a"]], [[1, 2]], [["a", 1]] * 3000]
-)
+@pytest.mark.parametrize("answer", [ControlError("it refuses this request"), [1], [["a"]], [[1, 2]], [["a", 1]] * 3000])
 def test_without_a_valid_answer_the_plan_says_that_a_list_may_have_more_items(tmp_path: Path, answer: Any) -> None:
     [line] = plan({}, applied(tmp_path, MIRROR % "a"), answer)
     assert line == f'+ {ENDPOINT}: ["a"] (after any items in the machine\'s own files, which it has not reported)'

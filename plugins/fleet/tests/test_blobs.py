@@ -250,17 +250,14 @@ async def test_a_download_stops_using_a_peer_that_sent_a_wrong_file_in_several_p
     assert network.traffic["liar", "target"] < 6 * len(DATA)
 
 
-@pytest.mark.parametrize("is_old", [False, True], ids=["current", "0.3.0"])
 @pytest.mark.parametrize("data", [b"small", DATA], ids=["small", "large"])
-async def test_only_an_old_peer_sends_the_bytes_of_a_sample(network, data, is_old) -> None:
+async def test_a_holder_proves_a_sample_without_sending_its_bytes(network, data) -> None:
     master = await network.add("master")
     holder = await network.add("holder")
-    if is_old:
-        holder.fleet.handlers["blob"] = lambda stream, request: holder.blobs.serve(stream, {**request, "nonce": ""})
     blob = master.put(data)
     holder.put(data)
     await master.blobs.check_sample(blob, holder.peer)
-    assert network.traffic["holder", "master"] < 120 + is_old * CHUNK
+    assert network.traffic["holder", "master"] < 120
     holder.store.path(blob).write_bytes(bytes(blob.size))
     with pytest.raises(KairosError, match="does not match the hash"):
         await master.blobs.check_sample(blob, holder.peer)

@@ -253,18 +253,15 @@ async def test_the_only_master_waits_just_five_seconds_for_itself_to_become_read
     assert waits_for(master) == ""
 
 
-@pytest.mark.parametrize("has_inventory", [True, False])
-async def test_a_restarting_master_waits_neither_for_a_worker_nor_for_an_older_agent(
-    network, monkeypatch, has_inventory
-):
-    first, older, worker = await masters(network, 3)
-    network.elect(first, older)
+async def test_a_restarting_master_waits_neither_for_a_worker_nor_for_a_master_without_the_plugin(network, monkeypatch):
+    first, second, worker = await masters(network, 3)
+    network.elect(first, second)
     worker.arguments_error = "unknown flag"
-    await older.stop()
-    older.task = asyncio.create_task(asyncio.Event().wait())  # online, but without this plugin's tasks
-    older.publish("fleet-rollout", None)
-    older.publish("fleet-inventory", {"cluster": "kairos"} if has_inventory else None)
-    monkeypatch.setattr("kairos_fleet.turns.local_turns.INVENTORY_TIMEOUT", 1e9 if has_inventory else 0.1)
+    await second.stop()
+    second.task = asyncio.create_task(asyncio.Event().wait())  # online, but without this plugin's tasks
+    second.publish("fleet-rollout", None)
+    second.publish("fleet-inventory", None)
+    monkeypatch.setattr("kairos_fleet.turns.local_turns.INVENTORY_TIMEOUT", 0.1)
     await asyncio.wait_for(take_turn(first), 60)
 
 

@@ -91,9 +91,9 @@ def test_an_order_for_machines_that_are_all_gone_has_no_effect_in_a_new_cluster(
 
 
 @pytest.mark.parametrize(("steps", "settings"), [(DONE, NEW), ({WORKER: Step.FAILED}, OLD)])
-def test_the_first_definition_of_an_older_cluster_comes_from_its_orders(steps, settings):
-    older = view(order(), steps)
-    assert rules.with_outcomes(rules.first_definition(older, "c"), older).settings == settings
+def test_the_first_definition_of_a_cluster_comes_from_its_orders(steps, settings):
+    seen = view(order(), steps)
+    assert rules.with_outcomes(rules.first_definition(seen, "c"), seen).settings == settings
 
 
 def test_an_upgrade_is_history_once_the_masters_run_another_version():

@@ -55,7 +55,7 @@ RESTORED = ClusterInfo(id="c", generation=2, masters=frozenset({WORKER}), origin
 GROWN = ClusterInfo(id="c", generation=2, masters=frozenset(BOTH))
 STAGE = Request(id="r", task=Task.STAGE, node=str(WORKER), generation=1)
 MOVE = replace(STAGE, operation=Operation.MOVE_MASTER)
-GROW = Request(id="g", task=Task.PREPARE_GROWTH, node=str(MASTER), generation=1)
+GROW = Request(id="g", task=Task.PREPARE_GROWTH, node=str(MASTER), generation=1, operation=Operation.GROW)
 WORKING = Progress(request="r", state="working")
 
 

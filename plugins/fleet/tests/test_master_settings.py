@@ -106,9 +106,9 @@ def test_the_database_of_an_upgraded_master_stays_when_it_is_removed_from_the_fi
     assert machine("first").effective() == theirs
 
 
-def test_among_older_masters_a_new_one_needs_the_database_in_its_own_file_or_from_earlier(machine):
+def test_a_master_needs_a_database_that_the_settings_omit_in_its_own_file_or_from_earlier(machine):
     machine("own", external_db=URL, is_reported=True).take_over({})
-    with pytest.raises(FleetError, match=r"older Kairos, which does not pass on p2p\.auto\.ha\.external_db"):
+    with pytest.raises(FleetError, match=r"saved settings lack p2p\.auto\.ha\.external_db"):
         machine("heir", is_reported=True).take_over({})
     machine("heir", is_reported=True).take_over(created(machine, external_db=URL))
     machine("heir", is_reported=True).take_over({})
@@ -214,7 +214,7 @@ def test_a_database_can_move_and_get_a_new_password_but_cannot_be_added(machine)
     shared = created(machine, external_db=URL)
     assert apply_database(URL.replace(PASSWORD, "changed"), shared, "m1") == []
     assert apply_database(MOVED, shared) == []
-    assert apply_database(URL, {}) == []  # older masters do not list it
+    assert apply_database(URL, {}) == []  # a stored definition may not list it
     with pytest.raises(FleetError, match=r"all masters need the same p2p\.auto\.ha\.external_db"):
         apply_database(MOVED, shared, "m1")
     with pytest.raises(
@@ -223,7 +223,7 @@ def test_a_database_can_move_and_get_a_new_password_but_cannot_be_added(machine)
         apply_database(URL, {}, has_database=False)
 
 
-def test_a_secret_that_an_older_version_has_shown_is_hidden_and_is_no_difference(machine):
+def test_a_secret_that_stored_settings_show_is_hidden_and_is_no_difference(machine):
     flag = f"--datastore-endpoint=nats://{PASSWORD}@one,nats://{PASSWORD}@two"
     (name, kept), *_ = created(machine, flag).items()
     old = {name: replace(kept, shown=f"nats://{PASSWORD}@two")}
@@ -243,5 +243,5 @@ def test_a_secret_that_an_older_version_has_shown_is_hidden_and_is_no_difference
         ("a", "b", False),
     ],
 )
-def test_a_hidden_part_matches_what_an_older_master_shows(one, other, expected):
+def test_a_hidden_part_matches_what_a_stored_definition_shows(one, other, expected):
     assert may_be_same(one, other) is may_be_same(other, one) is expected

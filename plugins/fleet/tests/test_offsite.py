@@ -274,7 +274,6 @@ async def test_the_copy_has_the_age_of_its_oldest_part(network):
         ({}, 0, False),
         ({"oldest": now - 3600, "lacking": 1}, 1, False),
         ({"complete": now, "oldest": now - 3 * 3600, "lacking": 0}, 3, True),
-        ({"complete": now - 2 * 3600, "failed": []}, 2, True),  # from Kairos 0.4.0
         ({"complete": [], "oldest": "x"}, 0, True),
     ):
         boss.publish(VOLUMES_TOPIC, {"setup": "one", **entry})

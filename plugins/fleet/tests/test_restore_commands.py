@@ -36,7 +36,7 @@ class FakeApi:
 
     def get(self, *route):
         if route == ("rollouts",):
-            return {"cluster": "kairos", "machines": [], "rollouts": []}
+            return {"cluster": "kairos", "machines": [], "rollouts": [], "waiting": [], "skip_commands": {}}
         if route == ("ledger", "roles"):
             return dict(self.roles)
         if route == ("fleet", "candidates"):

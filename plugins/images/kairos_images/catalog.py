@@ -7,7 +7,7 @@ changes them at once. It lists every file, so that a node never parses a manifes
 files, because the field has the format of `Signer.set_value`.
 
 Each still earlier image has a value of its own, an *extra slot*, with only the state "previous". So any number of them
-fit, and nodes with Kairos 0.3.0 hold and serve them too. Slots are reused.
+fit. Slots are reused.
 
 The value of a removed tag is empty, and its order expires. A deleted value would leave an order for ever.
 """

@@ -107,8 +107,7 @@ class Library:
             return TransferState(is_waiting=not placement.holders(image))
         if copying[0].peer == self._host.me.peer:
             return self._own_progress(image)
-        # With the size, an older node takes this for a request to prepare the index, which does no harm.
-        request = {"request": "progress", "digest": sha256, "size": image.files[0].size}
+        request = {"request": "progress", "digest": sha256}
         return await ask_progress(self.fetcher.blobs.client, copying[0].peer, request)
 
     def findings(self) -> Iterator[Finding]:

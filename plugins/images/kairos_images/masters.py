@@ -3,7 +3,7 @@
     {"request": "uses", "images": [[NAME:TAG, DIGEST, whether the tag names it], …]}
     {"uses": [{"workloads": [{kind, namespace, name, is_past}, …], "count": N}, …]}
 
-A master that knows this request publishes {"unpullable": [[kind, namespace, name, container, image, manager], …],
+A master that can answer it publishes {"unpullable": [[kind, namespace, name, container, image, manager], …],
 "count": N} in the topic `image-uses`.
 """
 
@@ -34,7 +34,7 @@ PATIENCE = 8.0
 _Ask = Callable[[Message], Awaitable[Message]]
 
 
-class OldMastersError(OperationError):
+class NotWatchedError(OperationError):
     """Masters are online, but none has said that it can answer."""
 
 
@@ -44,7 +44,7 @@ async def ask_masters(host: JobHost, images: Sequence[Image], ask_myself: _Ask) 
         return {}
     masters = list(_reports(host))
     if not masters and host.online_masters():
-        raise OldMastersError("no master watches the workloads: each is still starting, or has Kairos 0.3.0 or older")
+        raise NotWatchedError("no master watches the workloads: each is still starting, or lacks the plugin images")
     client = ServiceClient(host, NAME)
 
     async def ask(master: PeerId) -> dict[str, Users]:

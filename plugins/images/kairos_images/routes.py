@@ -24,11 +24,11 @@ async def _uses(call: Call) -> Response:
     job = images_job(call.control.job(NAME))
     if job.is_unused:
         return json_response({})
-    from kairos_images.masters import OldMastersError  # noqa: PLC0415 - keeps the agent's start fast
+    from kairos_images.masters import NotWatchedError  # noqa: PLC0415 - keeps the agent's start fast
 
     try:
         users = await job.library().users()
-    except OldMastersError as error:
+    except NotWatchedError as error:
         raise Refusal(404, "not_found", str(error)) from None
     return json_response({reference: each.to_json() for reference, each in users.items()})
 

@@ -122,7 +122,7 @@ def test_a_malformed_entry_of_a_node_changes_nothing(held, problems):
 
 
 class Exhaustive(Placement):
-    """Considers every online node, as Kairos 0.3.0 does."""
+    """Considers every online node."""
 
     def _candidates(self, image, home):
         return list(self.online)

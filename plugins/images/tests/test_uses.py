@@ -10,7 +10,7 @@ from kairos_images import registry, survey
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, key, write_tag
 from kairos_images.cli.unused_images import _list_users, unused
 from kairos_images.job import ImagesJob, ImagesService
-from kairos_images.masters import BATCH, MAX_REPORTED, OldMastersError, ask_masters, pull_findings
+from kairos_images.masters import BATCH, MAX_REPORTED, NotWatchedError, ask_masters, pull_findings
 from kairos_images.records import MANAGED_BY, OWNER, manager_of
 from kairos_images.settings import NAME, USES
 from kairos_images.unpullable import Served, Unpullable
@@ -233,7 +233,7 @@ async def test_only_a_master_that_has_said_it_can_answer_is_believed(tmp_path):
     host.others = [Member(OTHER, "worker", "kairos")]
     host.topics[USES] = {OTHER: {"unpullable": [["Pod", "a", "b", "c", f"{REGISTRY}/x", ""]], "count": 1}}
     assert not list(pull_findings(host, [NEW]))
-    with pytest.raises(OldMastersError):
+    with pytest.raises(NotWatchedError):
         await ask_masters(host, [NEW], None)
     host.cluster = replace(host.cluster, masters=frozenset({OTHER}))
     assert len(list(pull_findings(host, [NEW]))) == 1

@@ -138,7 +138,7 @@ async def configure(
 async def _set_corefile(cluster: ClusterObjects, main: Object, block: Sequence[str], reverts: Reverts) -> None:
     """Set or remove the marked lines. Raises FieldConflictError if the block is missing or may not last.
 
-    Versions up to 0.5.0 also wrote into another tool's Corefile. Those lines stay current until the tool removes them.
+    Marked lines that are already in another tool's Corefile stay current until the tool removes them.
     """
     name = main["metadata"]["name"]
     corefile = _files(main)["Corefile"]
@@ -172,7 +172,7 @@ async def _set_key(cluster: ClusterObjects, custom: Object, text: str, reverts: 
 
 
 async def _remove_key(cluster: ClusterObjects, custom: Object) -> None:
-    """Remove this plugin's key. Delete the ConfigMap if an earlier version has created it, and it has no other key."""
+    """Remove this plugin's key. Delete the ConfigMap if Kairos has created it, and it has no other key."""
     if tool_of_field(custom, "data", _KEY):
         return
     if len(_files(custom)) > 1 or not await cluster.delete("ConfigMap", _NAMESPACE, _CUSTOM):

@@ -132,7 +132,7 @@ async def test_a_corefile_of_another_tool_is_left_alone_and_the_advice_ends_the_
     assert await files(api) == {"coredns": {"Corefile": advised}}
 
 
-async def test_a_corefile_that_an_older_version_has_taken_is_given_back_and_keeps_its_names(kubeconfig):
+async def test_a_corefile_that_kairos_has_taken_is_given_back_and_keeps_its_names(kubeconfig):
     api = KubernetesClient(kubeconfig, "sync")
     coredns = CoreDns()
     rest = {"manager": "sync", "operation": "Apply", "fieldsV1": {"f:metadata": {}}}
@@ -148,7 +148,7 @@ async def test_a_corefile_that_an_older_version_has_taken_is_given_back_and_keep
     assert coredns.has_lost_block
 
 
-async def test_the_config_map_of_an_older_version_stays_in_use_until_names_are_turned_off(kubeconfig):
+async def test_a_config_map_that_kairos_has_created_stays_in_use_until_names_are_turned_off(kubeconfig):
     api = KubernetesClient(kubeconfig, OWNER)
     await write_corefile(api, IMPORTING, labels={MANAGED_BY: "sync"})
     metadata = {"namespace": "kube-system", "name": "coredns-custom"}

@@ -32,10 +32,9 @@ def with_public_endpoints(answer: Mapping[str, Any], endpoints: Mapping[str, str
     """Return the agent's answer with these endpoints. Their nodes become the first DNS servers, if they can be."""
     nodes = [{**node, "endpoint": endpoints.get(node["name"], node["endpoint"])} for node in answer["nodes"]]
     changed = {**answer, "nodes": nodes}
-    # An older agent does not say which nodes serve DNS, apart from the two that it has chosen.
     chosen = answer.get("dns", [])
     named = {node["allowed"][0].partition("/")[0]: node for node in nodes if node["name"] in endpoints}
-    servers = [address for address, node in named.items() if node.get("dns") or address in chosen]
+    servers = [address for address, node in named.items() if node.get("dns")]
     if chosen and servers:
         changed["dns"] = list(dict.fromkeys((*servers, *chosen)))[:2]
         changed["warnings"] = {**answer.get("warnings", {})}

@@ -261,7 +261,7 @@ async def test_kairos_bridge_reports_why_a_node_failed_a_guest_request(
     for via, reason in (
         ("nobody", "no machine is named"),
         ("stays", "rejected the request: invalid guest name"),
-        ("old", "older Kairos"),
+        ("old", "another VPN plugin"),
     ):
         monkeypatch.setattr(delegation, "ANSWER_TIMEOUT", 0 if via == "old" else 60)
         with pytest.raises(NetworkError, match=reason):

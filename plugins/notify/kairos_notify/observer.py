@@ -101,8 +101,8 @@ class Observer:
     async def _state_of_unlisted(self, problem: Problem) -> str | None:
         """Return the state of a machine that the status omits or calls removed. None: the owner has given it up.
 
-        The cluster replaces a lost master by itself, and a master of 0.4.0 forgets a machine after a day. Neither ends
-        the problem.
+        The cluster replaces a lost master by itself, and the entries of a silent machine expire. Neither ends the
+        problem.
         """
         try:
             peer = PeerId.parse(problem.peer)

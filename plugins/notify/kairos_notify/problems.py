@@ -9,7 +9,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.model import Cause, FindingKind
-from kairos_notify import older_agents
 from kairos_sdk.findings import OTHER_MACHINES
 from kairos_sdk.text import clean
 
@@ -29,6 +28,8 @@ MAX_SUBJECT = 200
 MAX_MESSAGE = 400
 MAX_REMEDY = 600
 """Bytes of a problem's texts, so that a machine's problems fit into a ledger entry."""
+
+KIND_FIELDS = ("delay", "cause", "is_per_machine", "notifies_as_note")
 
 _CODE = re.compile(r"[a-z0-9-]{1,64}")
 
@@ -59,8 +60,8 @@ class Problem:
 
     @property
     def kind(self) -> FindingKind:
-        """The kind that its check has declared, or else the one that an older agent means by its code."""
-        return self.declared or older_agents.kind_of(self.code)
+        """The kind that its check has declared, or else the default."""
+        return self.declared or FindingKind(self.code)
 
     @property
     def delay(self) -> float:
@@ -103,6 +104,12 @@ def read_problem(code: object, subject: object, message: object, remedy: object,
     )
 
 
+def fields_of(kind: FindingKind) -> dict[str, Any]:
+    """Return the fields of a kind for the ledger, in the order of `KIND_FIELDS`."""
+    values = int(kind.delay), kind.cause.value, kind.is_per_machine, kind.notifies_as_note
+    return dict(zip(KIND_FIELDS, values, strict=True))
+
+
 def _read_kind(code: str, fields: Mapping[str, Any]) -> FindingKind:
     """Parse a kind. An invalid field gets its default, and so does a cause that a later version has added."""
     default = FindingKind(code)
@@ -122,7 +129,7 @@ def problem_of(finding: Mapping[str, Any], machine: str) -> Problem | None:
     if finding["verdict"] == "ok" or code == REPORTED or finding["check"] == OTHER_MACHINES:
         return None
     subject = finding["subject"]
-    if not code:  # from an older plugin
+    if not code:  # a plugin need not give one
         subject = subject or finding["check"]
     problem = read_problem(code, subject, finding["message"], finding["remedy"], finding.get("kind") or {})
     kind = problem.kind

@@ -2,7 +2,8 @@
 
     versions    {peer ID: a number that grows with each delivery of that sender}
     open        [[code, subject, peer ID, machine, message, the peer ID of its cause], ...]
-    waits       in the same order, the seconds for which each must be gone before its end is sent; absent in 0.4.0
+    waits       in the same order, the seconds for which each must be gone before its end is sent
+    kinds       in the same order, [delay, cause, is_per_machine, notifies_as_note]. If one is absent, it is the default
     delivered   the Unix time of the last message; `reminded`: of the last one with all open problems
     tested      the destination's `test` that was delivered; `has_silence`: ntfy can report a silent cluster
     failure     only about the author: [reason, the destination's `test`, the Unix time before which nobody may retry]
@@ -17,7 +18,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from kairos_notify.problems import Problem, read_problem, shortened
+from kairos_notify.problems import KIND_FIELDS, Problem, fields_of, read_problem, shortened
 from kairos_sdk.findings import with_details
 from kairos_sdk.text import clean
 
@@ -75,6 +76,7 @@ class Record:
             "versions": dict(self.versions),
             "open": [_row(each) for each in self.open[:MAX_OPEN]],
             "waits": [each.close_after for each in self.open[:MAX_OPEN]],
+            "kinds": [_kind_row(each.problem) for each in self.open[:MAX_OPEN]],
             "delivered": self.delivered,
             "reminded": self.reminded,
             "tested": self.tested,
@@ -86,6 +88,11 @@ def _row(told: Told) -> list[str]:
     problem = told.problem
     message = shortened(problem.message, _STORED_MESSAGE)
     return [problem.code, problem.subject, problem.peer, problem.machine, message, told.cause]
+
+
+def _kind_row(problem: Problem) -> list[object] | None:
+    """Return only the values of a kind. With their names, a full record would not fit into a ledger entry."""
+    return list(fields_of(problem.declared).values()) if problem.declared else None
 
 
 def _newest(versions: Mapping[str, int], first: str = "") -> dict[str, int]:
@@ -104,10 +111,12 @@ def read_record(entry: Mapping[str, Any]) -> Record:
     if not isinstance(versions, dict) or len(versions) > MAX_VERSIONS:
         versions = {}
     rows = entry.get("open")
-    paired = with_details(rows[:MAX_OPEN] if isinstance(rows, list) else [], entry.get("waits"))
+    with_waits = with_details(rows[:MAX_OPEN] if isinstance(rows, list) else [], entry.get("waits"))
+    found = with_details(with_waits, entry.get("kinds"))
+    told = (_read_row(row, wait, kind) for (row, wait), kind in found if isinstance(row, list) and len(row) == 6)
     return Record(
         versions={shortened(peer, 52): whole_number(version) for peer, version in versions.items()},
-        open=tuple(_read_row(row, wait) for row, wait in paired if isinstance(row, list) and len(row) == 6),
+        open=tuple(told),
         delivered=whole_number(entry.get("delivered")),
         reminded=whole_number(entry.get("reminded")),
         tested=clean(entry.get("tested"), 16),
@@ -115,9 +124,10 @@ def read_record(entry: Mapping[str, Any]) -> Record:
     )
 
 
-def _read_row(row: list[object], wait: object) -> Told:
+def _read_row(row: list[object], wait: object, kind: object) -> Told:
     code, subject, peer, machine, message, cause = row
-    problem = read_problem(code, subject, message, "")
+    fields = dict(zip(KIND_FIELDS, kind, strict=False)) if isinstance(kind, list) else None
+    problem = read_problem(code, subject, message, "", fields)
     problem = replace(problem, peer=shortened(peer, 52), machine=shortened(machine, 63))
     return Told(problem, shortened(cause, 52), whole_number(wait))
 
@@ -130,11 +140,17 @@ def read_failure(entry: Mapping[str, Any]) -> Failure | None:
     return None
 
 
+def _rank(record: Record) -> tuple[int, int, str, int]:
+    """Sort records from old to new. Of two copies, the one that still has its kinds is the better one."""
+    kinds = sum(each.problem.declared is not None for each in record.open)
+    return record.delivered, len(record.open), repr(record), kinds
+
+
 def merge(records: Iterable[Record]) -> Record:
     """Return the newest record. After a partition, the problems that either side has opened are open."""
     newest: list[Record] = []
     # The order is the same on every sender, so all get the same result.
-    for record in sorted(records, key=lambda each: (each.delivered, len(each.open), repr(each)), reverse=True):
+    for record in sorted(records, key=_rank, reverse=True):
         if not any(each.includes(record) for each in newest):
             newest = [each for each in newest if not record.includes(each)] + [record]
     if len(newest) <= 1:

@@ -1,7 +1,7 @@
 """The entry in which a machine publishes the problems that the senders cannot see by themselves. No I/O.
 
     problems    [[code, subject, message, remedy], ...]
-    kinds       [{delay, cause, is_per_machine, notifies_as_note}, ...] in the same order; absent in 0.4.0
+    kinds       [{delay, cause, is_per_machine, notifies_as_note}, ...] in the same order
     sees        on a sender: the digests of the cluster's problems that it sees, which no other machine then publishes
     sends       on a sender: the IDs of its destinations
 
@@ -13,8 +13,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
-from kairos_core.model import FindingKind
-from kairos_notify.problems import Problem, read_problem
+from kairos_notify.problems import Problem, fields_of, read_problem
 from kairos_sdk.findings import with_details
 
 MAX_REPORTED = 4
@@ -51,15 +50,6 @@ def _list(value: object) -> list[Any]:
     return value if isinstance(value, list) else []
 
 
-def _fields_of(kind: FindingKind) -> dict[str, Any]:
-    return {
-        "delay": int(kind.delay),
-        "cause": kind.cause.value,
-        "is_per_machine": kind.is_per_machine,
-        "notifies_as_note": kind.notifies_as_note,
-    }
-
-
 class Report:
     """This machine's problems. One check alone changes nothing, because every member receives each change."""
 
@@ -94,7 +84,7 @@ class Report:
         problems = list(self._reported.values())[:MAX_REPORTED]
         entry = {
             "problems": [[each.code, each.subject, each.message, each.remedy] for each in problems],
-            "kinds": [_fields_of(each.kind) for each in problems],
+            "kinds": [fields_of(each.kind) for each in problems],
             "sees": sorted(self._sees)[:MAX_SEEN] if sends else [],
             "sends": sorted(sends),
         }

@@ -62,7 +62,7 @@ def name_of(host: JobHost, peer: PeerId) -> str:
 
 
 async def find_senders(host: JobHost) -> list[PeerId]:
-    """Return the best machines that answer, and run this plugin. An older agent refuses the request."""
+    """Return the best machines that answer, and run this plugin."""
     masters = masters_of(host)
     nodes = {each.peer: each for each in nodes_of(host) if each.alive}
     asked = rank(nodes.values(), masters)[:MAX_ASKED]

@@ -16,9 +16,10 @@ from kairos_core.model import Cause, FindingKind
 
 STEP = 30
 NAMES = ("a", "b", "c")
-FULL_ETCD = Problem(code="etcd-full", message="etcd is full")
+FULL_ETCD = Problem(code="etcd-full", message="etcd is full", declared=FindingKind("etcd-full", cause=Cause.NONE))
 OUTAGE = Problem(code="application-outage", subject="shop.kairos")
-LATE = Problem(code="volume-backup-late", subject="shop/db")
+LATE = Problem(code="volume-backup-late", subject="shop/db", declared=FindingKind("volume-backup-late", delay=900))
+DISK = Problem(code="disk-nearly-full", declared=FindingKind("disk-nearly-full", cause=Cause.NONE, is_per_machine=True))
 
 
 class Sender:
@@ -181,11 +182,6 @@ def test_the_kind_of_another_plugin_reaches_the_sender_from_a_worker():
     assert Sender().watch(30, reports=reports, senders="abc", is_busy=True) == [(7, "+fan-stopped +fan-stopped")]
 
 
-def test_the_problem_of_an_older_worker_keeps_its_delay():
-    reports = {"b": {"problems": [["backup-failing", "", "no backup", ""]]}}
-    assert Sender().watch(30, reports=reports) == [(10, "+backup-failing")]
-
-
 def test_maintenance_is_quiet_until_it_overruns():
     assert Sender().watch(30, OUTAGE, states=B_OFF, planned="b") == [(15, "+machine-offline +application-outage")]
     sender = Sender()
@@ -230,7 +226,7 @@ def test_a_machine_that_is_cut_off_reports_only_its_own_problems_and_closes_noth
     sender.watch(5, FULL_ETCD)
     alone = {"states": dict.fromkeys(NAMES, "unknown"), "summary": "cut-off"}
     assert sender.watch(60, OUTAGE, **alone) == [(2, "+cut-off")]
-    assert sender.watch(60, OUTAGE, Problem(code="disk-nearly-full"), **alone) == [(2, "+disk-nearly-full")]
+    assert sender.watch(60, OUTAGE, DISK, **alone) == [(2, "+disk-nearly-full")]
 
 
 def test_a_master_that_has_lost_all_workers_still_reports_its_applications():

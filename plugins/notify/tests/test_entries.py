@@ -7,7 +7,10 @@ from kairos_notify.problems import Problem, problem_of, read_problem
 from kairos_notify.records import MAX_OPEN, MAX_VERSIONS, Record, Told, merge, read_failure, read_record
 from kairos_notify.reports import Report, problems_in, texts_in
 
-DISK = Problem(code="disk-nearly-full", message="1 GB is free")
+from kairos_core.model import Cause, FindingKind
+
+DISK_KIND = FindingKind("disk-nearly-full", cause=Cause.NONE, is_per_machine=True)
+DISK = Problem(code="disk-nearly-full", message="1 GB is free", declared=DISK_KIND)
 BACKUP = Problem(code="backup-too-old")
 ENTRY_LIMIT = 16_000
 
@@ -36,7 +39,8 @@ def test_the_largest_entries_fit_into_the_ledger():
     text = "🙂" * 5000
     rows = [["c" * 64, f"{number}{text}", text, text, text, text] for number in range(100)]
     versions = {f"{number:52}": 1 << 34 for number in range(MAX_VERSIONS)}
-    record = read_record({"open": rows, "versions": versions, "waits": [1 << 34] * 100})
+    kinds = [[3600, max(Cause, key=len), True, True]] * 100
+    record = read_record({"open": rows, "versions": versions, "waits": [1 << 34] * 100, "kinds": kinds})
     assert len(record.open) == MAX_OPEN
     own = {"failure": ["r" * 200, "t" * 16, 1 << 34], "since": [1 << 34] * MAX_OPEN, "daily_limit": 1 << 34}
     assert len(msgpack.packb(record.to_entry() | own)) < ENTRY_LIMIT
@@ -45,6 +49,14 @@ def test_the_largest_entries_fit_into_the_ledger():
     for _ in range(5):
         report.observe([read_problem("c" * 64, f"{number}{text}", text, text) for number in range(1000)], (), 0)
     assert len(msgpack.packb(report.entry(["d" * 16] * 8))) < ENTRY_LIMIT
+
+
+def test_a_record_keeps_the_kinds_of_its_problems_although_a_sender_copies_it_without_them():
+    entry = Record(open=(Told(BACKUP), Told(DISK))).advanced("a", 1000).to_entry()
+    copy = read_record({name: value for name, value in entry.items() if name != "kinds"})
+    assert [each.problem.kind for each in copy.open] == [FindingKind(BACKUP.code), FindingKind(DISK.code)]
+    for records in ([read_record(entry), copy], [copy, read_record(entry)]):
+        assert [each.problem.kind for each in merge(records).open] == [FindingKind(BACKUP.code), DISK_KIND]
 
 
 def test_a_later_record_wins_even_if_its_clock_is_behind():
@@ -80,7 +92,7 @@ def entries(checks, seen=()):
 
 
 def test_a_single_check_or_a_new_wording_changes_no_entry():
-    reworded = Problem(code="disk-nearly-full", message="2 GB are free")
+    reworded = Problem(code="disk-nearly-full", message="2 GB are free", declared=DISK_KIND)
     kind = {"delay": 120, "cause": "none", "is_per_machine": True, "notifies_as_note": False}
     entry = {"problems": [["disk-nearly-full", "", "1 GB is free", ""]], "kinds": [kind]}
     checks = [[DISK], [], [DISK], [DISK], [reworded], [], [DISK], [], []]

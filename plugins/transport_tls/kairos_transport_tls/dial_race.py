@@ -1,7 +1,6 @@
 """Dials a peer over TCP and reliable UDP, and uses the first connection that completes its TLS handshake.
 
-TCP gets a head start, as IPv6 does in Happy Eyeballs (RFC 8305): it performs better, and older versions support only
-TCP.
+TCP gets a head start, as IPv6 does in Happy Eyeballs (RFC 8305), because it performs better.
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ class Place:
 
     @staticmethod
     def from_json(value: object) -> Place:
-        """Parse a place, which may have more fields or fewer. Version 0.3.0 sends none, which gives an empty one."""
+        """Parse a place, which may have more fields or fewer. A stored order may have none: that gives an empty one."""
         if not isinstance(value, Mapping):
             return Place()
         arrival = None

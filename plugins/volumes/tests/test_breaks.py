@@ -44,7 +44,7 @@ def test_a_break_outlasts_a_restart(tmp_path):
     assert History.load(tmp_path) == history
 
 
-def test_the_history_of_the_last_release_gives_the_size_to_compare_with(tmp_path):
+def test_a_stored_history_with_only_a_record_gives_the_size_to_compare_with(tmp_path):
     record = signed_record(size=9)
     saved = {"last": record.to_json(), "holders": [], "pruned": 1, "order": "", "mount": "/", "restore": ""}
     (tmp_path / "history.json").write_text(json.dumps(saved))

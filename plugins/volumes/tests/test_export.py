@@ -37,6 +37,6 @@ def test_a_backup_with_another_config_cannot_make_an_export_unreadable(tmp_path)
     assert set(exported_backups(tmp_path, "default/db")) == records
 
 
-def test_the_backup_of_a_group_has_the_file_names_that_version_0_3_0_reads(tmp_path):
+def test_the_backup_of_a_group_has_the_same_file_names_as_any_other(tmp_path):
     name = export(tmp_path, b"config", b"pack", group="abcd1234").digest[:8]
     assert sorted(file.name for file in tmp_path.glob("kairos/*")) == [f"{name}.json", f"{name}.list"]

@@ -117,8 +117,8 @@ async def test_a_holder_asks_the_node_only_after_the_other_holder_has_failed(sit
         await node.parts.ask(holder.peer, {"request": "take", "file": ["1" * 64, 1], "sources": [str(other.peer)]})
 
 
-@pytest.mark.parametrize("name", ["films", ""], ids=["new node", "node of 0.3.0"])
-async def test_an_oversized_volume_fails_alone_and_its_files_go_at_once(node, holder, name):
+async def test_an_oversized_volume_fails_alone_and_its_files_go_at_once(node, holder):
+    name = "films"
     await node.back_up([holder], kilobytes(100))
     for _ in range(7):
         await node.take(holder, kilobytes(100), name)
@@ -128,7 +128,7 @@ async def test_an_oversized_volume_fails_alone_and_its_files_go_at_once(node, ho
     assert "forget" not in str(refusal.value)
     assert stored(holder) < 101_000
     await node.back_up([holder], kilobytes(200))
-    await node.parts.ask(holder.peer, {"request": "room", "needed": 0, "uid": name and f"uid-{name}"})
+    await node.parts.ask(holder.peer, {"request": "room", "needed": 0, "uid": f"uid-{name}"})
     await node.take(holder, kilobytes(100), name)
 
 
@@ -238,7 +238,7 @@ async def test_forget_keeps_a_young_backup_that_one_clock_calls_old(site, node, 
     assert holder.held() == [young]
 
 
-async def test_records_of_the_last_release_keep_their_order(site, node, holder):
+async def test_stored_records_without_a_place_keep_their_order(site, node, holder):
     digests = [await node.back_up([holder], time=time) for time in (500, 600, 5)]
     for file in holder.state_directory.glob("volumes/holder/records/*/*.json"):
         content = json.loads(file.read_text())

@@ -439,7 +439,6 @@ async def test_a_claim_with_too_many_workloads_is_named_and_leaves_its_group(wor
 async def test_a_deletion_between_two_pages_hides_no_other_volume(world):
     names = [f"db-{number:03}" for number in range(PAGE + 1)]
     world.add_volumes(*names)
-    assert [each["name"] for each in (await world.ask(skip=PAGE))["volumes"]] == names[-1:]
     await world.cluster.delete(CLAIM, names[0])
     await world.until_field("path", {name: f"/data/{name}" for name in names[1:]})
     assert [each["name"] for each in (await world.ask(skip=PAGE, after=f"default/{names[-2]}"))["volumes"]] == names[

@@ -2,8 +2,7 @@
 
     REQUEST or REPLY 2 | round u32      sent as a gossip datagram; no real one starts with a zero byte
 
-Probes are sent only while there is traffic to a member that shares several relays with us. Older versions do not answer
-probes through any relay, so no relay is preferred for them.
+Probes are sent only while there is traffic to a member that shares several relays with us.
 """
 
 from __future__ import annotations

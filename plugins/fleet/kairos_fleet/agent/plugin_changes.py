@@ -79,13 +79,9 @@ def named_plugins(
     """Return the distributions that the user means. No worker's inventory changes a meaning. Raises PluginError."""
     known = {*offered, *_reported(masters, "plugins", "omitted_plugins")}
     fallback = _reported(inventories, "plugins", "omitted_plugins")
-    if any(each.get("install") == "archive" and not each.get("plugins") for each in inventories):
-        # Only plugins whose names begin with kairos- can be in the archives of agents that list none.
-        names = (word.lower().replace("_", "-").replace(".", "-") for word in words)
-        fallback.update(name for name in names if name.startswith("kairos-"))
     return find_plugins(words, known, fallback)
 
 
 def _reported(inventories: Iterable[Mapping[str, Any]], *keys: str) -> set[str]:
-    """Return the names that any of these machines lists under these keys. Agents up to 0.5.0 list none."""
+    """Return the names that any of these machines lists under these keys."""
     return {name for each in inventories for key in keys for name in each.get(key, ())}

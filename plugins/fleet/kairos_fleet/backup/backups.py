@@ -208,7 +208,7 @@ class Backups:
 
     def _has_ready_master(self) -> bool:
         entries = self.host.cluster_entries(RESTORE_TOPIC)
-        # A master without an entry has an older version, or is about to publish one.
+        # A master without an entry is about to publish one.
         return any(peer not in entries or entries[peer].get("is_ready") for peer in self.host.online_masters())
 
     def examine(self) -> list[Finding]:

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 TOPIC = "fleet-mirror"
 
 PRESENCE = "fleet-has-mirror"
-"""The topic in which a machine says that it has a mirror. Older agents take any entry in `TOPIC` for a failure."""
+"""The topic in which a machine says that it has a mirror. Any entry in `TOPIC` means a failure."""
 
 RETRY = 60.0
 """Seconds between two attempts to write a copy."""

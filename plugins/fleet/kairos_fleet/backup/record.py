@@ -23,7 +23,7 @@ from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
 
 MAX_TEXT = 4096
-"""Characters of a record with its signature. Older agents refuse a longer one."""
+"""Characters of a record with its signature. All machines refuse a longer one."""
 
 MAX_HOLDERS = 8
 """Holders that are read from a record."""
@@ -44,7 +44,7 @@ class Record:
     `time` is the Unix time on the master, and `interval` the seconds until the next backup. `serial` increases with
     each backup, even if a clock goes back. `scope` identifies the network and its network ID. `sealed_key` is the
     backup's own age key, sealed for `recipient`. `holders` are the members that the master has given a copy.
-    `targets` are those of the cluster's definition, or None if an older Kairos has taken the backup.
+    `targets` are those of the cluster's definition, or None if the stored record has none.
     `omitted` names what the masters' settings need and the backup lacks.
     """
 

@@ -61,7 +61,7 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path, *
     async with work.reserve():
         require_resources(scratch, 0, host.engine)
         snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
-        if snapshot.is_external:  # an older command does not say so
+        if snapshot.is_external:  # there is nothing that a test could start
             raise FleetError("the objects are in an external database. To check the rest, run: kairos backup verify")
         size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
         require_resources(scratch, size, host.engine)

@@ -34,7 +34,7 @@ def plan_changes(
 
 
 def _own_values(remote: RemoteClient, machine: Machine) -> OwnValues | None:
-    """Return what a machine's own files set, or None if it is offline, refuses, or has an agent that is too old."""
+    """Return what a machine's own files set, or None if it is offline or refuses."""
     try:
         settings = remote.own_settings(machine)
     except ControlError:

@@ -36,7 +36,7 @@ def layers_before_reset(signer: Signer, target: Mapping[str, Any], unset: Sequen
     except FleetError as error:
         problem = f"cannot read the settings applied so far: {error}"
         is_final = isinstance(error, FormerKeyError) or is_below(_PATH, unset)
-    destination = signer.client.get("backups").get("offsite", {}).get("destination")
+    destination = signer.client.get("backups")["offsite"].get("destination")
     if destination and not is_final:
         raise FleetError(
             f"nothing was changed, because the outside copy would stop: {problem}. Try again when all machines are "

@@ -81,4 +81,4 @@ def _parse_test_result(answer: str, master: Machine) -> dict[str, Any]:
             "skipped": [clean(name) for name in result["skipped"]],
         }
     except (ValueError, LookupError, TypeError, AttributeError):
-        raise FleetError(f"the Kairos on {master.name} is too old to test backups. Upgrade Kairos there") from None
+        raise FleetError(f"{master.name} has sent an invalid result of the test. Run the command again") from None

@@ -20,7 +20,7 @@ class OutsideCopyLossHandler(LossHandler):
 
     def plan(self, loss: Loss) -> None:
         with warning_if_unchecked("Whether it writes the outside copy"), suppress(NotFoundError):  # no such plugin
-            rows = ApiClient(loss.api).get("backups").get("offsite", {}).get("writers", ())
+            rows = ApiClient(loss.api).get("backups")["offsite"].get("writers", ())
             for line in ending_copies([copy for row in rows for copy in read_copies([row])], loss.peer):
                 click.echo(printable(line))
 

@@ -32,7 +32,7 @@ DEFINITION = "kairos-definition.json"
 SETTINGS_FILE = "kairos-settings.json"
 
 MAX_TARGETS = 2000
-"""Characters of the targets in a backup's metadata. Older agents refuse metadata of more than 4096."""
+"""Characters of the targets in a backup's metadata. Holders refuse metadata of more than 4096."""
 
 
 class BackupDefinition:

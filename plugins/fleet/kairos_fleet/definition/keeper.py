@@ -81,7 +81,7 @@ class Definitions:
                     await finish_in_thread(self._save, self._newest)
 
     def current(self) -> Definition:
-        """Return the definition in force. If no master keeps one, as with older agents, derive it from the orders."""
+        """Return the definition in force. If no master keeps one yet, derive it from the orders."""
         cluster = self._host.cluster
         orders = self._rollouts.orders()
         if cluster is None:
@@ -160,7 +160,7 @@ class Definitions:
             tables = [decode(each.get("settings")) for each in answers if not isinstance(each, BaseException)]
             shared = self.current().shared
             known = [each for each in tables if each is not None]
-            known = list(filter(self.observer.master_settings.database_in, known)) or known  # older masters omit it
+            known = list(filter(self.observer.master_settings.database_in, known)) or known  # saved ones may omit it
             if known:
                 return next((each for each in known if public(each) == shared), known[0])
             if not others or not (tables or shared):
@@ -195,12 +195,8 @@ class Definitions:
         return self._newest if self._newest and self._newest.cluster == cluster.id else None
 
     def _latest(self, cluster: ClusterInfo) -> Definition:
-        """Return the recorded definition. Derive one if there is none, or if all masters are known to keep none."""
-        definition = self._recorded()
-        accepts = map(self._inventory.accepts_of, cluster.masters)
-        if definition is not None and any(each is None or "definition" in each for each in accepts):
-            return definition
-        return self._next(definition, cluster)
+        """Return the recorded definition. Derive one if there is none."""
+        return self._recorded() or self._next(None, cluster)
 
     def _next(self, definition: Definition | None, cluster: ClusterInfo) -> Definition:
         """Return the definition with the results of the rollouts, and with what the masters run."""
@@ -236,7 +232,7 @@ class Definitions:
     def _leader(self, cluster: ClusterInfo) -> PeerId:
         """Return the master that writes the definition: the first one that is online and has reported its state.
 
-        This work needs no Kubernetes, and older agents must choose the same master. So it is not the acting master.
+        This work needs no Kubernetes, and all agents must choose the same master. So it is not the acting master.
         """
         entries = self._host.cluster_entries(TOPIC)
         me = self._host.me.peer

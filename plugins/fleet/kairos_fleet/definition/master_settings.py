@@ -84,7 +84,7 @@ class MasterSettings:
     """The cluster's settings on this machine: its own, and those that it has inherited. Calls block.
 
     `database` is this machine's `p2p.auto.ha.external_db`. `has_database` tells whether the masters report an external
-    database: up to version 0.6.0, their settings omit that value.
+    database. Stored settings, as in a backup, may omit that value.
     """
 
     def __init__(
@@ -166,8 +166,8 @@ class MasterSettings:
         if self._engine is not None and self._is_database_omitted(theirs):
             if not (self._database or self.database_in(self.effective())):
                 raise FleetError(
-                    f"the masters run an older Kairos, which does not pass on {EXTERNAL_DB}. Upgrade them (kairos "
-                    "upgrade agent), or add that setting to this machine's configuration, and restart the agent"
+                    f"the masters' saved settings lack {EXTERNAL_DB}. Add that setting to this machine's "
+                    "configuration, and restart the agent"
                 )
             theirs = {**theirs, **self.database_in(self._saved() or {})}
         self.check(theirs, may_move=may_move)
@@ -211,7 +211,7 @@ class MasterSettings:
         return None if table is None else self._shown_anew(table)
 
     def _shown_anew(self, table: Table) -> Table:
-        """Hide what this version hides in settings from a file, a backup or a master of an older version."""
+        """Hide the secrets that settings from a file, a backup or another master may still show."""
         result = dict(table)
         for name, each in table.items():
             if self._engine is not None and (shown := self._engine.show(name, each.value)) is not None:

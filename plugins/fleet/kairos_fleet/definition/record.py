@@ -74,7 +74,7 @@ class Definition:
     `cluster`, `generation` and `origin` are those of `ClusterInfo`. `uid` is the UID of the namespace kube-system.
     `targets` has the Kubernetes release and the applied settings, each as the target of that kind of rollout.
     `shared` is None until a master has been ready. `outcomes` describes the last rollout of each kind.
-    `copies` are those outside the cluster. It is None if there has never been one, or if an older master leads.
+    `copies` are those outside the cluster. It is None if there has never been one.
     """
 
     cluster: str = ""
@@ -102,7 +102,7 @@ class Definition:
     def rank(self) -> tuple[int, int, str]:
         """Sorts definitions from old to new. A replaced master that still runs has an earlier generation."""
         fields = self.to_json()
-        # Older agents must break a tie in the same way. They publish this definition again without its copies.
+        # All agents must break a tie in the same way, so this text must not change.
         copies = json.dumps(fields.pop("copies"), sort_keys=True) if "copies" in fields else ""
         return self.generation, self.number, json.dumps(fields, sort_keys=True) + copies
 

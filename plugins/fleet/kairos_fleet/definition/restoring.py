@@ -18,7 +18,7 @@ from kairos_fleet.staging import data_directory
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """The parts of a backup that a master needs before the restore. An older backup has no `master_settings`.
+    """The parts of a backup that a master needs before the restore. A backup may have no `master_settings`.
 
     `version` is the Kubernetes to install first, if any, and `kubernetes` the one that wrote the backup.
     """
@@ -72,7 +72,7 @@ def check_settings(masters: MasterSettings, backup: Staged) -> None:
 
 
 def read_content(directory: Path) -> dict[str, Any]:
-    """Return the JSON of the definition in an unpacked backup, which is empty in an older one. Raises FleetError."""
+    """Return the JSON of the definition in an unpacked backup, which is empty if it has none. Raises FleetError."""
     try:
         return dict(json.loads((directory / DEFINITION).read_bytes()))
     except FileNotFoundError:

@@ -114,11 +114,6 @@ class Inventory:
             }
         return {peer: each for peer, each in self._machines.items() if self._host.is_member(peer)}
 
-    def accepts_of(self, peer: PeerId) -> tuple[str, ...] | None:
-        """Return the `accepts` of one machine, or None if it has no inventory. Faster than `machines`."""
-        entry = self._host.cluster_entries(TOPIC).get(peer)
-        return None if entry is None else _read(peer, entry).accepts
-
     def facts(self) -> Mapping[str, str]:
         """Return the `kairos status` lines for the cluster's versions, and for the machines that need a reboot."""
         machines = self.machines().values()

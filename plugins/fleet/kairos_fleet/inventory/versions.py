@@ -47,7 +47,7 @@ class Machine:
     minor_upgrade_problem: str = ""
     expected_kubernetes: str = ""
     is_from_os_image: bool = False
-    has_copied_images: bool | None = None  # older agents do not report it
+    has_copied_images: bool | None = None  # None until the engine has told
     has_etcd: bool | None = None  # nor this
     mirror: str = ""  # a `MirrorScope`
     needs_reboot: bool = False
@@ -61,7 +61,7 @@ class Machine:
 def summarize(machines: Collection[Machine]) -> str:
     """Summarize the versions in a cluster in one line.
 
-    Example: "Kairos 0.2.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (node-3)".
+    Example: "Kairos 0.8.0; Kubernetes v1.33.4 (5 machines), v1.32.1 (node-3)".
     """
     agents = _versions([(each.agent, each.name) for each in machines])
     engines = _versions([(each.kubernetes, each.name) for each in machines if each.kubernetes])

@@ -41,11 +41,11 @@ class Entry:
     version: str
     term: str
     serial: int = 0
-    is_external: bool = False  # as in `Snapshot`; an older writer leaves it out
+    is_external: bool = False  # as in `Snapshot`; a stored index may lack it
 
     @property
     def release(self) -> str:
-        """The `version` without the commit of k3s, which Kairos 0.4.0 wrote after it."""
+        """The `version` without the commit of k3s, which a stored index may have after it."""
         return self.version.partition(" (")[0]
 
 

@@ -101,13 +101,11 @@ class Volumes:
     @staticmethod
     def of(entries: Sequence[Mapping[str, Any]], now: float) -> Volumes:
         """Read the writers' entries in `VOLUMES_TOPIC`. A cluster that copies no volumes has none."""
-        results = [each for each in entries if each.keys() & {"oldest", "complete"}]
+        results = [each for each in entries if "oldest" in each]
         if not results:
             return Volumes(is_complete=not entries)
         last = max(results, key=lambda each: _recency(_time(each.get("complete")), now))
-        # Kairos 0.4.0 reports only the end of its last run, and the claims that have failed.
-        oldest = _time(last.get("oldest", last.get("complete")))
-        return Volumes(oldest=oldest, is_complete=not last.get("lacking", last.get("failed")))
+        return Volumes(oldest=_time(last["oldest"]), is_complete=not last.get("lacking"))
 
 
 def _time(value: object) -> int:

@@ -85,7 +85,7 @@ class Colleagues:
             # Without a role, because a record may be forged.
             command = f"kairos get-kubeconfig --user {user} > {user}.yaml"
             lines.append(f"The kubeconfig of {user} is not in the backup, and does not work. Replace it: {command}")
-        if accounts:  # the ledger lacks a revocation if Kairos 0.2.0 made it, or if all machines were lost
+        if accounts:  # the ledger may lack a revocation, as after the loss of all machines
             users = _names(each.user for each in accounts.values())
             lines.append(f"The restored cluster gives access to {users}. Check that they should: kairos access list")
         return lines

@@ -40,7 +40,7 @@ class Rollback:
     """The way from the cluster's definition to that of a backup. All methods raise KairosError.
 
     Nothing changes without an operator key. With `needs_version`, or a `place` that has its files, the restore is
-    refused unless it returns to the version of Kubernetes that wrote the backup. A backup of an older Kairos changes
+    refused unless it returns to the version of Kubernetes that wrote the backup. A backup without targets changes
     the version only if the new master could not restore it otherwise, or during an upgrade. With `ends_rollouts`, an
     upgrade or a change of settings that is in progress ends, because it would lead away from the backup's definition.
 

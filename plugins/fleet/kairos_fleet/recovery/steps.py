@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 
 import click
 
@@ -11,7 +10,7 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.kubeconfig import kubectl_follows_masters
 from kairos_app.cli.output import say
 from kairos_app.cli.progress import confirm
-from kairos_core import ControlError, PeerId
+from kairos_core import PeerId
 from kairos_fleet.client.rollouts import Options
 from kairos_fleet.keys import theft
 from kairos_fleet.recovery.choices import Machine, restarted_pods
@@ -65,13 +64,11 @@ def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
     """Return the line of a plan if a revoked machine has the keys of the cluster `uid`, by default the current one."""
     if session.signer is None or not (revocations := session.signer.book.of("revoke")):
         return []
-    holders = []
-    with suppress(ControlError):  # an older agent
-        holders = session.client.get("key-holders")["machines"]
+    holders = session.client.get("key-holders")["machines"]
     if uid is None:
         uid = next((row.get("uid", "") for row in holders), "")
     records = session.signer.book.signed_values(theft.PREFIX)
-    # Kairos 0.6.0 has not recorded which cluster's keys a revoked machine had.
+    # A revocation in the ledger may lack the record of which cluster's keys the machine had.
     unrecorded = (row["peer"] for row in holders if row["peer"] in revocations and row["peer"] not in records)
     names = [*theft.revoked_holders(records, uid), *(str(revocations[peer].body.get("name")) for peer in unrecorded)]
     return [f"- {theft.describe_restore(names)}"] if names else []

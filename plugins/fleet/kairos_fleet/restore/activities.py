@@ -75,6 +75,4 @@ def _starting_masters(
 def _operation(request: Request | None) -> Operation:
     if request is None:  # a move that has lost its command in the pause
         return Operation.MOVE_MASTER
-    if request.task is Task.PREPARE_GROWTH:  # a command of version 0.3.0 names no operation
-        return Operation.GROW
     return request.operation

@@ -201,11 +201,11 @@ class LocalTurns:
         return min(cluster.masters.intersection(self._errors()), default=None) if cluster else None
 
     def _without_turns(self, view: View, waited: float) -> frozenset[PeerId]:
-        """Return the masters whose agents do not coordinate their restarts with other masters."""
-        machines = self._inventory.machines()
-        known = {peer for peer in view.masters & machines.keys() if "turns" not in machines[peer].accepts}
-        silent = (view.masters & view.alive) - machines.keys() - view.states.keys()
-        return frozenset((known | silent if waited >= INVENTORY_TIMEOUT else known) - {view.me})
+        """Return the masters that do not coordinate their restarts with other masters, because they lack the plugin."""
+        if waited < INVENTORY_TIMEOUT:
+            return frozenset()
+        silent = (view.masters & view.alive) - self._inventory.machines().keys() - view.states.keys()
+        return frozenset(silent - {view.me})
 
     async def _hold_lock(self, granted: asyncio.Event) -> None:
         async with self._rollouts.local_turn():

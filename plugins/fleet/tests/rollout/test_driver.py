@@ -31,7 +31,10 @@ async def test_a_worker_that_was_offline_during_two_rollouts_applies_only_the_la
 
 @pytest.mark.parametrize(
     ("accepts", "excuse"),
-    [((), "follows no rollouts: its agent is too old"), (("restart",), "does not accept orders of the kind settings")],
+    [
+        ((), "follows no rollouts: its agent is still starting"),
+        (("restart",), "does not accept orders of the kind settings"),
+    ],
     ids=["older agent", "refusal"],
 )
 async def test_a_machine_that_does_not_accept_a_rollout_is_named_before_any_change(cluster, capsys, accepts, excuse):

@@ -65,7 +65,7 @@ def publish(tags: Tags, image: Image, wait: float, *, extends: bool = False) -> 
     versions.pop(INCOMPLETE, None)
     if not row["holders"]:
         tags.write(name, versions)
-        problems = "; ".join(row["problems"][:3]) or "none runs the plugin 'images'. Upgrade Kairos on the nodes"
+        problems = "; ".join(row["problems"][:3]) or "none runs the plugin 'images'. Enable it on the nodes"
         raise ControlError(f"{name} was not pushed, because no node could store it: {problems}")
     _keep_displaced(tags, versions, image)  # another push may have ended meanwhile
     has_moved = CURRENT not in versions or versions[CURRENT].digest != image.digest
@@ -116,7 +116,7 @@ def _wait_for_holders(api: ApiClient, image: Image, seconds: float, *, extends: 
         if row["copying"]:
             has_begun = True
         elif row["problems"]:
-            if had_outage:  # older nodes report an outage as a problem
+            if had_outage:
                 raise ControlError(f"{image.name} {_INCOMPLETE}. The last error was on {row['problems'][0]}")
             return row
         elif has_begun:

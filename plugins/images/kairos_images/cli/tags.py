@@ -99,7 +99,7 @@ class Tags:
             self._send(changes)
 
     def shorten_removals(self) -> None:
-        """Let those removals expire soon that an older Kairos has signed, or that an offline node has now received."""
+        """Let those removals expire soon that are stored without an end, or that an offline node has now received."""
         if self._has_offline_node():
             return
         signer = Signer.require(self.api, self._purpose)
@@ -127,7 +127,7 @@ class Tags:
         signer.send(*orders)
 
     def _removal(self) -> dict[str, Any]:
-        """Return the body of a removal. A rebuild with Kairos 0.6.0 fails on one that has "until", but no "value"."""
+        """Return the body of a removal."""
         seconds = REMOVAL_TIME_IF_OFFLINE if self._has_offline_node() else REMOVAL_TIME
         return {"value": {}, "until": int(time.time()) + seconds}
 

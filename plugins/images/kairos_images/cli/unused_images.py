@@ -30,7 +30,7 @@ def reported_users(api: ApiClient) -> dict[str, Users]:
 
 
 def find_users(tags: Tags) -> dict[str, Users]:
-    """Like `reported_users`, but list the objects itself if the masters or the bridge are too old to report them."""
+    """Like `reported_users`, but list the objects itself if no master watches the workloads."""
     try:
         return reported_users(tags.api)
     except NotFoundError:

@@ -18,7 +18,7 @@ from kairos_net_vpn.wireguard.spec import Timing
 
 VERSION = 1
 _OPTIONAL = {"optional": True}
-"""Marks a field that is sent only if it differs from its default, because an older agent rejects unknown fields."""
+"""Marks a field that is sent only if it differs from its default, because an agent rejects unknown fields."""
 MAX_LINE = 4 << 20
 """Maximum bytes in one line; enough for the statistics of 4096 peers."""
 

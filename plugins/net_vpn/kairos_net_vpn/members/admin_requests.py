@@ -190,7 +190,7 @@ class AdminRequests:
                 elif peer.access.is_restricted:
                     raise NetworkError(
                         f"the node {self.delegation.name_of(node)} cannot add a WireGuard guest with access rules: the "
-                        "node runs an older Kairos or another VPN plugin. Choose another node, or use --allow all"
+                        "node runs another VPN plugin. Choose another node, or use --allow all"
                     )
 
                 def is_done() -> bool:

@@ -78,8 +78,8 @@ class Delegation:
                             return
             except TimeoutError:
                 raise NetworkError(
-                    f"the node {self.name_of(node)} has not answered within {ANSWER_TIMEOUT:g} s: it may run an older "
-                    "Kairos or another VPN plugin. Choose another node, or run the command on that node"
+                    f"the node {self.name_of(node)} has not answered within {ANSWER_TIMEOUT:g} s: it may run "
+                    "another VPN plugin. Choose another node, or run the command on that node"
                 ) from None
             finally:
                 self._host.publish(REQUESTS_TOPIC, None)

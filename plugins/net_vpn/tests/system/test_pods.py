@@ -162,7 +162,7 @@ def test_node_to_pod_traffic_has_the_source_address_that_flannel_uses(routed: An
     assert source_of(one, two) == "10.42.1.0"
     assert not one.lab.ping(one.namespace, pod_of(two)).lost()
     one.stop()
-    shell(one, *(f"ip route replace {route} dev kairos0 proto 75" for route in routes_of(one)))  # as an older agent
+    shell(one, *(f"ip route replace {route} dev kairos0 proto 75" for route in routes_of(one)))  # with no source
     assert source_of(one, two) == one.address
     one.start(needed=True)
     wait(lambda: source_of(one, two) == "10.42.1.0", 5, "the old routes are replaced")

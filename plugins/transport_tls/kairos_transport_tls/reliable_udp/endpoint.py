@@ -22,7 +22,7 @@ MAX_ENDED = 256
 """How many closed connections are remembered, so that a delayed datagram does not reopen one."""
 
 OPEN_INTERVALS = (0.3, 0.6, 1.2, 2.4, 4.8)
-"""Seconds between OPEN requests (18 bytes each). Older versions count them as drops and do not answer."""
+"""Seconds between OPEN requests (18 bytes each)."""
 
 MIN_OPEN_REQUESTS = 2
 """OPEN requests sent to an address whose TCP attempt has already failed, so that a stopped agent is detected quickly.

@@ -105,7 +105,7 @@ class History:
                 history.contents = saved["contents"] and Contents(*saved["contents"])
                 history.complete_time = int(saved["complete_time"])
                 history.forgotten = float(saved["forgotten"])
-            elif history.last and not history.last.missing:  # version 0.3.0 has saved it
+            elif history.last and not history.last.missing:  # a stored history may have only the last record
                 history.contents = Contents.of(history.last)
                 history.complete_time = history.last.time
             history.follower = PeerId.parse(saved["follower"]) if saved.get("follower") else None

@@ -22,7 +22,7 @@ def repository_of(record: Record) -> str:
 
 def list_of(record: Record) -> str:
     """Return the path of a backup's list of files in its repository."""
-    return f"kairos/{record.digest[:8]}.list"  # where 0.3.0 looks for it, which knows no groups
+    return f"kairos/{record.digest[:8]}.list"
 
 
 def record_of(record: Record) -> str:

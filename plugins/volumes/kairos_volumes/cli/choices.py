@@ -173,7 +173,8 @@ def _require_no_break(claim: str, trusted: Sequence[Backup], backups: Sequence[B
     newest, *older = trusted
     reason = newest.record.break_reason
     before = next((each for each in (*older, *backups) if each.record.id == newest.record.before_break), None)
-    if not (reason or newest.record.directory or newest.record.missing):  # a node of version 0.3.0 marks no break
+    # A stored record without a directory ID has no mark for a break, so only the sizes can show one.
+    if not (reason or newest.record.directory or newest.record.missing):
         before = next((each for each in older if has_shrunk(each.record.size, newest.record.size)), None)
         reason = "it has shrunk to less than half" if before else ""
     if reason:

@@ -14,7 +14,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.cache import cache_of
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.workloads import Use
-from kairos_sdk.peers.messages import Message, number
+from kairos_sdk.peers.messages import Message
 from kairos_sdk.text import clean
 from kairos_volumes import orders
 from kairos_volumes.claims import annotations_of, path_of
@@ -65,7 +65,7 @@ class Answers:
             "is_enabled": self._tracker.is_enabled,
         }
         if isinstance(request.get("claims"), list):
-            reply["is_selection"] = True
+            reply["is_selection"] = True  # without it, a holder of 0.8.0 takes the answer for the whole list
         if not claim or not claims:
             return reply
         group = sorted(self._inventory.group_of(self._inventory.volumes[claim]))
@@ -98,9 +98,8 @@ class Answers:
             claims = {str(claim)} & claims
         if isinstance(named := request.get("claims"), list):
             claims = {each for each in named if isinstance(each, str) and each in claims}
-        if after := str(request.get("after") or ""):
-            return heapq.nsmallest(PAGE + 1, (each for each in claims if each > after))
-        return sorted(claims)[number(request, "skip") :][: PAGE + 1]
+        after = str(request.get("after") or "")
+        return heapq.nsmallest(PAGE + 1, (each for each in claims if each > after))
 
     def _document(self, claim: str) -> dict[str, Any]:
         it = self._tracker.summary.facts(claim)

@@ -4,9 +4,10 @@
 with "claim" and "is_fresh"                                    also {"group", "workloads", "nodes", "joining"}
 with "claim" and "with_pods"                                   also {"pods"}
 with "with_uid"                                                also {"cluster_uid"}
-with a list of "claims"                                        only those, and {"is_selection": true}; 0.3.0 lists all
+with a list of "claims"                                        only those, and {"is_selection": true}
 
-A page starts `after` a claim, so that the deletion of an earlier one hides no volume. Version 0.3.0 knows only `skip`.
+A page starts `after` a claim, so that the deletion of an earlier one hides no volume. `skip` counts the volumes
+of the earlier pages.
 """
 
 from __future__ import annotations

@@ -2,9 +2,8 @@
 
 {"request": "hand_over", "peer", "is_trial", "id"}    {"state": "working"}, or {"state": "done", "claims": [`Outcome`]}
 
-The machine itself answers this, or a master, which also serves a holder of 0.3.0. Any member may ask, because the
-result is at most one more copy of each backup. Repeat the request with the same random `id` until it is done, and no
-claim is still `copying`.
+A master answers this, or the machine itself. Any member may ask, because the result is at most one more copy of each
+backup. Repeat the request with the same random `id` until it is done, and no claim is still `copying`.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 {"request": "backups", "claim", "skip"}    {"records": [{"text", "signature", "arrival", "place", "is_damaged"}, …],
                                             "more", "forgotten"}
-
-Version 0.3.0 sends only "text", "signature" and "more".
 """
 
 from __future__ import annotations
@@ -35,11 +33,11 @@ PATIENCE = 20.0
 class Holding:
     """A machine's backups of one claim, by digest, and not yet verified.
 
-    `forgotten` is the last order to forget backups that it has carried out, or None for a holder of 0.3.0.
+    `forgotten` is the last order to forget backups that it has carried out, or 0.
     """
 
     items: dict[str, dict[str, Any]] = field(default_factory=dict)
-    forgotten: float | None = None
+    forgotten: float = 0
 
     @property
     def intact(self) -> set[str]:
@@ -68,7 +66,7 @@ async def ask_holder(parts: SharedParts, peer: PeerId, claim: str) -> Holding:
     try:
         async with asyncio.timeout(PATIENCE):
             async for reply in pages(parts, peer, claim):
-                if type(forgotten := reply.get("forgotten")) in (int, float):
+                if type(forgotten := reply.get("forgotten", 0)) in (int, float):
                     holding.forgotten = forgotten
                 for item in reply["records"]:
                     if isinstance(item, dict) and isinstance(text := item.get("text"), str):

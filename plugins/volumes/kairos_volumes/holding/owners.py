@@ -80,8 +80,7 @@ class Owners:
             elif new:
                 listing = await ask_master(self._parts, claims=new)
                 self._volumes = self._volumes | _parse(listing)
-                # A master of version 0.3.0 lists all volumes.
-                self._asked = self._asked.union(new) if listing.get("is_selection") else None
+                self._asked = self._asked.union(new)
             return self._volumes
 
 

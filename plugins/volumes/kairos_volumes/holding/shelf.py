@@ -1,7 +1,7 @@
 """The backups on a holder's disk. A file stays as long as the list of any of these backups names it.
 
 files/SHA-256                      the files of restic, and the lists
-records/AUTHOR.UID/NUMBER.json     {"record", "arrival", "place", "source"}; see `Entry`. 0.3.0 wrote the first two
+records/AUTHOR.UID/NUMBER.json     {"record", "arrival", "place", "source"}; see `Entry`. The last two may be absent
 """
 
 from __future__ import annotations

@@ -63,7 +63,7 @@ def _is_expected(host: JobHost, writer: PeerId) -> bool:
     match entries.get(masters[0]) if masters else None:
         case {"definition": {"copies": list(copies)}}:
             return any(_is_written_by(each, writer) for each in copies)
-    return True  # an older master does not tell
+    return True  # no master is online, or it has recorded no copy yet
 
 
 def _is_written_by(copy: object, writer: PeerId) -> bool:

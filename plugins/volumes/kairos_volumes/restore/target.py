@@ -355,7 +355,7 @@ async def _keep_directory(order: Restore) -> bool:
 
 async def _find_newer(order: Restore) -> Message:
     record = Record.from_json(order.record)
-    since = record.read_ms / 1000 or record.time + 1  # version 0.3.0 has only whole seconds
+    since = record.read_ms / 1000 or record.time + 1  # a stored record may have only whole seconds
     found = await asyncio.to_thread(newer_files, Path(order.path), since)
     return {"state": "done", "found": found}
 
