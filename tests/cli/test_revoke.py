@@ -51,7 +51,7 @@ def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
 
 
 def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    subject = {"peer": PEER, "name": "stolen", "is_master": True, "is_me": False, "alive": True}
+    subject = {"peer": PEER, "name": "stolen", "is_master": True, "is_me": False, "alive": True, "values": []}
     signer = SimpleNamespace(other_cluster=lambda _: "", client=fake_signer().client)
     monkeypatch.setattr(revoke.Signer, "require", lambda *_: signer)
     monkeypatch.setattr(revoke, "_find", lambda *_: subject)
@@ -62,7 +62,7 @@ def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("kind", ["operator", "node"])
 def test_the_plan_promises_a_permanent_ban_only_for_a_node(monkeypatch: pytest.MonkeyPatch, kind: str) -> None:
-    subject = {"peer": PEER, "name": "stolen", "is_master": False, "is_me": False, "alive": True}
+    subject = {"peer": PEER, "name": "stolen", "is_master": False, "is_me": False, "alive": True, "values": []}
     client = fake_signer().client
     others = client.get
     client.get = lambda *path: [{"peer": PEER, "kind": kind}] if path == ("machines",) else others(*path)
@@ -78,7 +78,7 @@ def test_the_plan_promises_a_permanent_ban_only_for_a_node(monkeypatch: pytest.M
 
 
 def test_the_plan_for_a_former_master_names_the_ca_for_https() -> None:
-    subject = {"peer": PEER, "name": "stolen", "is_master": False, "alive": False}
+    subject = {"peer": PEER, "name": "stolen", "is_master": False, "alive": False, "values": []}
     assert "kairos https untrust" in "".join(_announcement(subject, None, "was a master"))
     assert "https" not in "".join(_announcement(subject, None, ""))
 

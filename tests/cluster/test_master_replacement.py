@@ -182,7 +182,7 @@ def test_a_replaced_master_can_be_promoted_again_once_its_old_data_is_gone() -> 
     assert assigned(actions_for(held, local(A)))["ha"] == [B.public_key]
 
 
-def test_the_list_of_removed_masters_survives_an_update_by_an_older_release() -> None:
+def test_the_list_of_removed_masters_survives_a_stored_copy_without_it() -> None:
     state = replaced(C, A)
     places = {(ID, B): (B, C, D), (ID, D): (B, C, D)}
     for by in places:

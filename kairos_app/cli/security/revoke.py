@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
@@ -175,7 +174,7 @@ def _is_bridge(signer: Signer, subject: Subject) -> bool:
 
 def _body(signer: Signer, subject: Subject) -> dict[str, Any]:
     """Return the body of a signed order that revokes a node. A repeated revocation keeps the date of the first."""
-    at = subject.get("time", time.time())  # older agents do not report it
+    at = subject["time"]
     if held := signer.book.get(REVOKE, subject["peer"]):
         at = min(at, revoked_at(held))
     return {"name": subject["name"], "node": subject["node"], "at": int(at)}
@@ -220,7 +219,7 @@ def _announcement(
         yield OF_A_LAPTOP
     else:
         yield "It will be banned permanently. If it receives the revocation, it erases its Kubernetes and all its data."
-    if keys := subject.get("values"):  # older agents do not report them
+    if keys := subject["values"]:
         yield "It wrote these names and values, which will be ignored. Set those that you need again:"
         yield from (f"  {printable(key)}" for key in keys)
     yield from plan.lines if plan else ()
