@@ -8,6 +8,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {
+    "first": "abccd5d",
     "0.1.0": "a69363a0",
     "0.2.0": "d64500a3",
     "0.3.0": "672f4b32",
@@ -18,8 +19,8 @@ COMMITS = {
     "0.8.0": "ed89893c",
 }
 
-RECENT = ("0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
-"""The releases whose flags, routes and manuals are checked."""
+LAST_RELEASE = "0.8.0"
+"""The release that runs beside today's code. The earlier ones only write data, which today's code must open."""
 
 
 def read_file(version, path):

@@ -41,11 +41,11 @@ async def run(node, *words, program="kairos"):
     return (await node.machine.run(program, *words, env=KEY, timeout=TIMEOUT)).stdout
 
 
-async def copied_backup(worker, wanted=""):
+async def copied_backup(worker, wanted="", program="kairos"):
     """Return the ID of a backup, once the worker has a copy of it."""
 
     async def find():
-        for each in json.loads(await run(worker, "backup", "list", "--json")):
+        for each in json.loads(await run(worker, "backup", "list", "--json", program=program)):
             if len(each["copies"]) == 2 and wanted in ("", each["id"]):
                 return each["id"]
         raise LabError("the worker has no backup")
@@ -55,16 +55,16 @@ async def copied_backup(worker, wanted=""):
 
 async def back_up(master, worker, program="kairos"):
     created = await eventually(lambda: run(master, "backup", "create", "--json", program=program), TIMEOUT)
-    return await copied_backup(worker, json.loads(created)["id"])
+    return await copied_backup(worker, json.loads(created)["id"], program)
 
 
 async def until_alone(node):
     await until([node], lambda seen: sum(each["alive"] for each in seen[0]["machines"]) == 1, TIMEOUT, "the loss")
 
 
-async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(release):
+async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(program_of):
     async with Lab() as lab:
-        nodes = await form(lab, Network.new(1, operator=True), release)
+        nodes = await form(lab, Network.new(1, operator=True), program_of("0.6.0"))
         for node in nodes:
             await node.stop(signal.SIGTERM)
         master, worker = nodes = [Agent(node.machine) for node in nodes]
@@ -79,11 +79,12 @@ async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(release
         assert "kept" in await names(worker, "namespaces")
 
 
-async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_one_of_today_does_with_0_7_0(release_0_7_0):
+async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_one_of_today_does_with_0_8_0(program_of, release):
+    first = program_of("0.7.0")
     network = Network.new(1, operator=True)
     async with Lab() as lab:
-        one, two = await form(lab, network, release_0_7_0)
-        backup = await back_up(one, two, release_0_7_0)
+        one, two = await form(lab, network, first)
+        backup = await back_up(one, two, first)
         await one.machine.power_off()
         await two.stop(signal.SIGTERM)
         two = Agent(two.machine)
@@ -93,11 +94,11 @@ async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_one_of_today_d
         assert "kept" in await names(two, "namespaces")
         await run(two, "backup", "test", backup)
 
-        three = await add(lab, network, "three", "worker", release_0_7_0)
-        await until([three], are_ready, TIMEOUT, "a worker with 0.7.0")
+        three = await add(lab, network, "three", "worker", release)
+        await until([three], are_ready, TIMEOUT, "a worker with the last release")
         backup = await back_up(two, three)
         await create(two, "later")
         await two.machine.power_off()
         await until_alone(three)
-        await run(three, "restore", backup, "--to", "three", "--yes", program=release_0_7_0)
+        await run(three, "restore", backup, "--to", "three", "--yes", program=release)
         assert {"kept", "later"} <= await names(three, "namespaces")

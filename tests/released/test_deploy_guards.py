@@ -1,4 +1,4 @@
-"""The guards of `kairos deploy` let the scripts through that were right with 0.6.0. None of them has a terminal.
+"""The guards of `kairos deploy` let the scripts through that were right before them. None of them has a terminal.
 
 plugins/deploy/tests has the wrong results that the guards stop.
 """

@@ -27,13 +27,18 @@ def fetch(home, program, *words):
     return home.check().summary()
 
 
-@pytest.fixture(params=["today", "0.7.0"])
+@pytest.fixture
+def release_0_7_0(program_of):
+    return program_of("0.7.0")
+
+
+@pytest.fixture(params=["today", "released"])
 def program(request):
-    return TODAY if request.param == "today" else request.getfixturevalue("release_0_7_0")
+    return TODAY if request.param == "today" else request.getfixturevalue("release")
 
 
 @pytest.mark.system
-def test_both_versions_continue_the_directory_of_the_other(release_0_7_0, home, registry):
+def test_today_and_the_last_release_continue_a_directory_of_0_7_0(release_0_7_0, release, home, registry):
     for tag in "123":
         publish_image(home.server, "shop", tag, "arm64")
     fetch(home, release_0_7_0, "--arch=arm64", f"--image={registry}/shop:1")
@@ -45,7 +50,7 @@ def test_both_versions_continue_the_directory_of_the_other(release_0_7_0, home, 
     assert home.server.asked == []
     assert fetch(home, TODAY, f"--image={registry}/shop:2").version == NEW
 
-    fetch(home, release_0_7_0, "--k3s-version", NEW, f"--image={registry}/shop:3")
+    fetch(home, release, "--k3s-version", NEW, f"--image={registry}/shop:3")
     assert images_in(home) == {"amd64": [], "arm64": ["shop:1", "shop:2", "shop:3"]}
     assert (home.stick / OLD / "k3s-arm64").exists()
 

@@ -1,6 +1,6 @@
 """The changes in "Before you upgrade" that need no cluster: what each stops, and the nearest script that was right.
 
-The right scripts also run on 0.6.0, which shows that they were right.
+The right scripts also run on the last release, which shows that they were right.
 """
 
 import json
@@ -57,7 +57,7 @@ def today(tmp_path):
     return Laptop(TODAY, tmp_path)
 
 
-@pytest.fixture(params=["today", pytest.param("0.6.0", marks=pytest.mark.thorough)])
+@pytest.fixture(params=["today", pytest.param("released", marks=pytest.mark.thorough)])
 def laptop(request, tmp_path):
     return Laptop(TODAY if request.param == "today" else request.getfixturevalue("release"), tmp_path)
 

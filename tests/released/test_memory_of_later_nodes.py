@@ -5,11 +5,9 @@ import signal
 
 import pytest
 
-from bench.idling.commits import install_commit
 from kairos_testing.agents import Agent
 from kairos_testing.fleets import LabFleet
 from kairos_testing.lab import Lab
-from tests.released.sources import COMMITS
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
@@ -29,15 +27,14 @@ def has_reserve(node):
 
 
 @pytest.mark.parametrize(("version", "expected"), [("0.6.0", False), ("0.7.0", True)])
-async def test_later_nodes_follow_the_master_before_and_after_its_upgrade(tmp_path, version, expected):
-    older = install_commit(COMMITS[version], tmp_path)
+async def test_later_nodes_follow_the_master_after_its_upgrade(program_of, version, expected):
+    older = program_of(version)
     async with Lab(containers=True) as lab:
         fleet = await LabFleet.create(lab)
         master = await add(fleet, "master", older)
-        await add(fleet, "before")
         await master.stop(signal.SIGTERM)
         fleet.nodes[0] = Agent(master.machine)
         await fleet.nodes[0].start()
         await fleet.wait_until_ready()
         await add(fleet, "after")
-        assert [has_reserve(each) for each in fleet.nodes] == [expected] * 3
+        assert [has_reserve(each) for each in fleet.nodes] == [expected] * 2

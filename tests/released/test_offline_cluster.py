@@ -1,4 +1,4 @@
-"""A cluster that 0.6.0 has formed without internet upgrades, and then gives its release to a later machine."""
+"""The last release's cluster without internet upgrades, and then gives its release to a later machine."""
 
 import signal
 

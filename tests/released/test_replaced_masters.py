@@ -1,4 +1,4 @@
-"""The three first masters of a cluster are replaced, while some or all machines run 0.7.0."""
+"""The three first masters are replaced, by 0.7.0, which forgets them, and by 0.8.0, which archives them."""
 
 import asyncio
 import json
@@ -15,11 +15,6 @@ from tests.system.real_cluster import KEY, TIMEOUT, logs_on_failure
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
 TODAY = "kairos"
-
-
-@pytest.fixture(scope="module")
-def older(release_0_7_0):
-    return release_0_7_0
 
 
 def are_ready(seen):
@@ -86,8 +81,9 @@ async def upgraded(node):
     return node
 
 
-@pytest.mark.parametrize(("has_key", "upgrades_nodes"), [(True, False), (False, True)])
-async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_forgotten(older, has_key, upgrades_nodes):
+@pytest.mark.parametrize("has_key", [True, False])
+async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_forgotten(program_of, has_key):
+    older = program_of("0.7.0")
     async with Lab() as lab, logs_on_failure(lab):
         cluster = Cluster(lab, has_key=has_key)
         await cluster.open_laptop("laptop", older)
@@ -96,11 +92,10 @@ async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_for
 
         await cluster.laptop.machine.power_off()
         await cluster.open_laptop("upgraded", TODAY)
-        if upgrades_nodes:
-            new = [await upgraded(node) for node in new]
-            seen = await until(new, is_forgotten, TIMEOUT, "the finding on the nodes")
-            refusal = await new[0].machine.run("kairos", "cluster", "adopt", seen[0]["cluster_id"], check=False)
-            assert (refusal.code, "kairos cluster confirm" in refusal.stderr) == (1, True)
+        new = [await upgraded(node) for node in new]
+        seen = await until(new, is_forgotten, TIMEOUT, "the finding on the nodes")
+        refusal = await new[0].machine.run("kairos", "cluster", "adopt", seen[0]["cluster_id"], check=False)
+        assert (refusal.code, "kairos cluster confirm" in refusal.stderr) == (1, True)
         await until([cluster.laptop], is_forgotten, TIMEOUT, "the finding on the laptop")
         status = json.loads((await cluster.kairos("status", "--json", check=False)).stdout)
         assert "adopt" not in json.dumps(status)
@@ -108,25 +103,23 @@ async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_for
         assert "new-2" in (await cluster.kairos(*command.split()[1:])).stdout
 
         await until(new, are_masters, TIMEOUT, "the three masters")
-        late = await cluster.add("late", older)
+        late = await cluster.add("late", TODAY)
         await until([late], are_ready, TIMEOUT, "a further machine")
         await until([cluster.laptop, late, *new], is_clean, TIMEOUT, "a clean status")
         assert ["kept" in await names(node, "namespaces") for node in new] == [True] * 3
 
 
-async def test_new_machines_stay_masters_when_machines_with_0_7_0_leave(older):
+async def test_the_masters_that_the_last_release_has_archived_are_valid_after_an_upgrade(release):
     async with Lab() as lab, logs_on_failure(lab):
         cluster = Cluster(lab, has_key=True)
         await cluster.open_laptop("laptop", TODAY)
-        new = await cluster.replace_first_masters(older, TODAY)
+        new = await cluster.replace_first_masters(release, release)
         await until(new, are_masters, TIMEOUT, "three new masters")
         new = await asyncio.gather(*map(upgraded, new))
         await until(new, are_masters, TIMEOUT, "the masters after a restart")
         await until([cluster.laptop], is_clean, TIMEOUT, "a clean status")
 
-        late = await cluster.add("late", older)  # it cannot verify the masters
-        [status] = await until([cluster.laptop], is_forgotten, TIMEOUT, "the finding")
-        assert "on late" in status["verdict"]["message"]
-        await cluster.kairos(*status["verdict"]["commands"][0].split()[1:])
+        late = await cluster.add("late", TODAY)
+        await until([late], are_ready, TIMEOUT, "a further machine")
         await until([cluster.laptop, late, *new], is_clean, TIMEOUT, "a clean status")
         assert "kept" in await names(new[0], "namespaces")

@@ -3,15 +3,15 @@
 import pytest
 
 from tests.released import route_table
-from tests.released.sources import RECENT, ask, unpack
+from tests.released.sources import LAST_RELEASE, ask, unpack
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("version", RECENT)
-def test_every_released_route_keeps_its_fields_and_demands_nothing_new(version, tmp_path):
-    released = ask(unpack(version, tmp_path), route_table.__file__, tmp_path)
-    assert {f"GET /api/v1/{name}" for name in ("apps", "backups", "images", "names", "volumes")} <= released.keys()
-    assert ("GET /api/v1/notify" in released) is (version != "0.3.0")
+def test_every_released_route_keeps_its_fields_and_demands_nothing_new(tmp_path):
+    released = ask(unpack(LAST_RELEASE, tmp_path), route_table.__file__, tmp_path)
+    assert {
+        f"GET /api/v1/{name}" for name in ("apps", "backups", "images", "names", "notify", "volumes")
+    } <= released.keys()
     assert "200 application/json $.machines[].alive: boolean" in released["GET /api/v1/status"]["offers"]
 
     current = route_table.routes()

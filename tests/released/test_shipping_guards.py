@@ -1,4 +1,4 @@
-"""Plugins that 0.6.0 has shipped or installed correctly still arrive. Each test also runs on that release.
+"""Plugins that the last release has shipped or installed correctly still arrive. Each test also runs on that release.
 
 plugins/deploy/tests/test_shipping.py has the wrong results that the guards stop.
 """
@@ -37,7 +37,7 @@ def build_wheel(directory, config_settings=None, metadata_directory=None):
 README = " ".join(["This library counts very fast, and is written in C."] * 3)
 
 
-@pytest.fixture(params=["today", pytest.param("0.6.0", marks=pytest.mark.thorough)])
+@pytest.fixture(params=["today", pytest.param("released", marks=pytest.mark.thorough)])
 def python(request):
     if request.param == "today":
         return sys.executable

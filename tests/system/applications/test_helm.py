@@ -251,7 +251,7 @@ async def check_host_passes_on(colleague, laptop):
     await until_page(laptop, HOST)
 
 
-async def test_a_cluster_of_the_last_release_keeps_its_name_certificate_and_image(forks, tmp_path, libraries):
+async def test_a_cluster_of_0_3_0_keeps_its_name_certificate_and_image(forks, tmp_path, libraries):
     wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
     released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
     async with Lab(forks=forks, containers=True) as lab, logs_on_failure(lab):

@@ -1,4 +1,4 @@
-"""An outside copy that Kairos 0.4.0 has written restores, and both versions continue it in turns."""
+"""An outside copy that Kairos 0.4.0 has written restores, and today's Kairos continues it."""
 
 import asyncio
 import json
@@ -24,7 +24,7 @@ RELEASE = "52c48c7f"
 
 
 class Site(Cluster):
-    """One node and a laptop. The laptop runs `program`."""
+    """One node and a laptop. Both run `program`."""
 
     @classmethod
     async def with_laptop(cls, lab, name, network, program):
@@ -38,16 +38,19 @@ class Site(Cluster):
     async def kairos(self, *arguments):
         return (await self.laptop.machine.run(self.program, *arguments, env=self.environment, timeout=600)).stdout
 
-    async def run_node(self, program):
-        if self.nodes:
-            await self.nodes[0].stop(signal.SIGTERM)
-        else:
-            bridge = (self.program, "bridge", "--config", CONFIG)
-            self.laptop.process = await self.laptop.machine.start(*bridge, env=self.environment)
-        self.nodes = [Agent(self.machine, program)]
+    async def run_node(self):
+        bridge = (self.program, "bridge", "--config", CONFIG)
+        self.laptop.process = await self.laptop.machine.start(*bridge, env=self.environment)
+        self.nodes = [Agent(self.machine, self.program)]
         self.nodes[0].configure(self.laptop.machine.path(CONFIG).read_text())
         await self.nodes[0].start()
         await self.wait_until_ready()
+
+    async def upgrade(self):
+        for agent in (self.laptop, *self.nodes):
+            await agent.stop(signal.SIGTERM)
+        self.program = "kairos"
+        await self.run_node()
 
     async def take(self, *command):
         return re.search(r"Backup (\w+)", await eventually(lambda: self.kairos(*command), TIMEOUT))[1]
@@ -73,7 +76,7 @@ async def test_a_released_copy_restores_and_is_continued_without_a_second_upload
         await eventually(check, TIMEOUT)
 
     old.laptop.configure(network.cloud_config(volumes={"restic": str(await asyncio.to_thread(fetch_restic))}))
-    await old.run_node(released)
+    await old.run_node()
     await old.kubectl("create", "namespace", "kept")
     volume = await old.add_volume("db", old.nodes[0])
     (volume / "large").write_bytes(large := os.urandom(1_000_000))
@@ -82,21 +85,18 @@ async def test_a_released_copy_restores_and_is_continued_without_a_second_upload
     await until_listed(backup)
 
     await new.kairos("init", "--from", *place, "--config", CONFIG)
-    await new.run_node("kairos")
+    await new.run_node()
     await new.kairos("restore", *place, "--yes")
     assert "kept" in await new.kubectl("get", "namespaces")
     assert (directory_of(new.nodes[0], "db") / "large").read_bytes() == large
     await new.machine.power_off()
 
-    # Masters of both versions take turns like this during an upgrade.
     await old.kairos("rotate", "--yes")
-    for program in ("kairos", released):
-        await old.run_node(program)
-        (volume / "file").write_text(program)
-        backup = await old.take("volume", "backup", "db")
-        await old.kairos("volume", "forget", "db", "--older-than", "1000h", "--yes")  # 0.4.0 would wait for hours
-        await until_listed(backup, await old.take("backup", "create"))
-        assert not [each for each in (await old.nodes[0].status())["findings"] if "offsite" in each["code"]]
+    await old.upgrade()
+    (volume / "file").write_text("after the upgrade")
+    backup = await old.take("volume", "backup", "db")
+    await until_listed(backup, await old.take("backup", "create"))
+    assert not [each for each in (await old.nodes[0].status())["findings"] if "offsite" in each["code"]]
 
     changes = [each for each in server.changes() if "/cluster-" in each.name]
     writers = {(each.name.split("/")[1], each.source) for each in changes}

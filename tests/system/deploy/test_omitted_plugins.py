@@ -12,7 +12,12 @@ import pytest
 
 from tests.system.conftest import build_released_wheels
 from tests.system.deploy.conftest import ARCH, TIMEOUT
-from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop
+from tests.system.deploy.test_upgrade_and_return import (
+    builds,
+    copy_to_laptop,
+    install_on_laptop,
+    upgrade_to_last_release,
+)
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(3000)]
 
@@ -47,7 +52,9 @@ async def plugins_of(machine):
     return {row["distribution"] for row in json.loads(listed.stdout) if row["state"] == "loaded"}
 
 
-async def test_a_cluster_of_0_5_0_without_the_dht_and_the_vpn_gets_neither_from_a_release(site, libraries, tmp_path):
+async def test_a_cluster_of_0_5_0_without_the_dht_and_the_vpn_gets_neither_from_a_release(
+    site, released_archive, libraries, tmp_path
+):
     await install_on_laptop(site, await asyncio.to_thread(build_old_archive, tmp_path, libraries))
     release = await copy_to_laptop(site, site.archive)
     site.publish_fake_k3s()
@@ -56,6 +63,7 @@ async def test_a_cluster_of_0_5_0_without_the_dht_and_the_vpn_gets_neither_from_
     before = await plugins_of(first)
     assert before & {UPS, *OMITTED} == {UPS}
 
+    await upgrade_to_last_release(site, released_archive)
     await site.sh(f"kairos upgrade agent {release} --yes")
     assert builds(site) == {site.archive.parent.name}
     chosen = await plugins_of(first)

@@ -8,7 +8,12 @@ from kairos_testing.kubernetes.kubectl import eventually
 from tests.system.deploy.conftest import K3S, TIMEOUT
 from tests.system.deploy.own_k3s import files_of, ready_nodes, server_and_agent, sh, starts_of, until_ready
 from tests.system.deploy.test_adoption import has_kairos
-from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop
+from tests.system.deploy.test_upgrade_and_return import (
+    builds,
+    copy_to_laptop,
+    install_on_laptop,
+    upgrade_to_last_release,
+)
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
 
@@ -20,8 +25,7 @@ async def back_up(site):
     return json.loads(created.stdout)["id"]
 
 
-@pytest.mark.parametrize("upgrades_agents", [True, False])
-async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site, archive_of_0_7_0, upgrades_agents):
+async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site, archive_of_0_7_0, released_archive):
     machines = server, _ = await server_and_agent(site)
     nodes = await ready_nodes(server)
     files = [await files_of(each) for each in machines]
@@ -31,9 +35,17 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
     backup = await back_up(site)
 
     await install_on_laptop(site, site.archive)
-    if upgrades_agents:
-        await site.sh(f"kairos upgrade agent {await copy_to_laptop(site, site.archive)} --yes")
-        assert builds(site) == {site.archive.parent.name}
+    archive = await copy_to_laptop(site, site.archive)
+    for command in (f"upgrade agent {archive} --yes", "deploy --update server --yes"):
+        refused = await site.sh(f"kairos {command}", check=False)
+        assert (refused.code, "needs Kairos 0.8.0 or later" in refused.stderr) == (1, True), refused.stderr
+    assert builds(site) == {archive_of_0_7_0.parent.name}
+
+    await install_on_laptop(site, released_archive)
+    await upgrade_to_last_release(site, released_archive)
+    await install_on_laptop(site, site.archive)
+    await site.sh(f"kairos upgrade agent {archive} --yes")
+    assert builds(site) == {site.archive.parent.name}
     await back_up(site)
     assert [starts_of(each) for each in machines] == [2, 2]
     await sh(server, "k3s kubectl create namespace later")
@@ -45,8 +57,7 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
     await until_ready(server, 2)
     assert await ready_nodes(server) == nodes
 
-    done = await site.sh("kairos deploy --hand-back server agent --yes")
-    assert ("its older Kairos" in done.stdout) is not upgrades_agents
+    await site.sh("kairos deploy --hand-back server agent --yes")
     assert [await files_of(each) for each in machines] == files
     assert not any([await has_kairos(each) for each in machines])
     for each in machines:
@@ -55,7 +66,7 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
     assert await ready_nodes(server) == nodes
 
 
-async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, archive_of_0_7_0):
+async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, archive_of_0_7_0, released_archive):
     node = await site.add("node")
     site.publish_fake_k3s()
     await install_on_laptop(site, archive_of_0_7_0)
@@ -65,8 +76,11 @@ async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, arch
     await site.laptop.run("rm", "-r", f"{site.home}/mirror")
 
     await install_on_laptop(site, site.archive)
-    await site.sh("kairos deploy --from first node")
-    assert builds(site) == {archive_of_0_7_0.parent.name}
+    refused = await site.sh("kairos deploy --from first node", check=False)
+    assert (refused.code, "older than Kairos 0.8.0" in refused.stdout + refused.stderr) == (1, True)
+    await copy_to_laptop(site, released_archive)
+    await site.sh(f"kairos deploy --from first node --release {released_archive.parent.name}")
+    assert builds(site) == {released_archive.parent.name}
     assert K3S in (await sh(node, "k3s --version")).stdout
 
     await site.sh("kairos upgrade kubernetes --from second --yes")

@@ -1,4 +1,4 @@
-"""A cluster that version 0.2.0 made is upgraded by `kairos upgrade agent`, and keeps everything that it had."""
+"""A cluster that version 0.2.0 made is upgraded by way of the last release, and keeps everything that it had."""
 
 import asyncio
 import hashlib
@@ -7,6 +7,7 @@ import signal
 import subprocess
 import sys
 import zipfile
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -17,12 +18,12 @@ from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
-from tests.system.conftest import build_released_archive, build_released_wheels
+from tests.released.sources import COMMITS
+from tests.system.conftest import build_released_wheels
 from tests.system.rollouts.test_upgrade import OLD, PATCH, publish
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
-RELEASE_0_2_0 = "d64500a3"
 KAIROS, K3S = "/opt/kairos/current/bin/kairos", "/usr/local/bin/k3s"
 SETTINGS = "k3s: {args: [--node-label=applied=yes]}\nk3s-agent: {args: [--node-label=applied=yes]}\n"
 LAUNCHER = '#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/python" -BP -m kairos_core.cli "$@"\n'
@@ -52,11 +53,13 @@ def pack(directory: Path, build: str, wheels: Path, libraries: Path) -> Path:
 
 
 @pytest.fixture
-def archives(tmp_path: Path, wheels: Path, libraries: Path) -> tuple[Path, Path]:
-    """Archives of version 0.2.0, and of the current code."""
-    released = build_released_wheels(RELEASE_0_2_0, tmp_path / "release")
-    return pack(tmp_path / "old", "0.2.0-old", released, libraries), pack(
-        tmp_path / "new", "99.0.0-new", wheels, libraries
+def archives(tmp_path: Path, wheels: Path, released_wheels: Path, libraries: Path) -> tuple[Path, Path, Path]:
+    """Archives of version 0.2.0, of the last release, and of the current code."""
+    oldest = build_released_wheels(COMMITS["0.2.0"], tmp_path / "release")
+    return (
+        pack(tmp_path / "old", "0.2.0-old", oldest, libraries),
+        pack(tmp_path / "last", "0.8.0-last", released_wheels, libraries),
+        pack(tmp_path / "new", "99.0.0-new", wheels, libraries),
     )
 
 
@@ -110,9 +113,9 @@ async def complete_definition(fleet: LabFleet) -> dict:
 
 
 async def test_an_upgraded_cluster_gets_its_definition_without_a_restart_and_restores_its_old_backups(
-    archives: tuple[Path, Path], tmp_path: Path
+    archives: tuple[Path, Path, Path], tmp_path: Path
 ) -> None:
-    old, new = archives
+    old, last, new = archives
     publish(tmp_path, PATCH)
     async with Lab(containers=True, systemd=True) as lab:
         program = str(old.with_name("kairos") / "bin/kairos")
@@ -129,6 +132,12 @@ async def test_an_upgraded_cluster_gets_its_definition_without_a_restart_and_res
             (await namespaces(master))["kube-system"],
         )
         assert all("--node-label=applied=yes" in each for each in before)
+
+        assert "the bridge at" in await fleet.kairos("backup", "list", code=1)
+        upgrade = partial(laptop.machine.run, program, "upgrade", "agent", "--yes", env=fleet.environment, timeout=900)
+        refused = await upgrade(str(new), check=False)
+        assert (refused.code, "needs Kairos 0.8.0 or later" in refused.stderr) == (1, True), refused.stderr
+        await upgrade(str(last))
 
         await bridge.kill(signal.SIGTERM)
         await laptop.machine.start("kairos", "bridge", "--config", CONFIG, log="new-bridge")
@@ -152,36 +161,8 @@ async def test_an_upgraded_cluster_gets_its_definition_without_a_restart_and_res
         assert PATCH in (await worker.machine.run(K3S, "kubectl", "get", "node", "worker")).stdout
 
 
-async def test_an_upgrade_can_be_undone_and_the_plugins_of_the_release_run_on_the_current_core(
-    archives: tuple[Path, Path], wheels: Path, libraries: Path, tmp_path: Path
-) -> None:
-    (old, new), released = archives, tmp_path / "release/wheels"
-    next(released.glob("kairos_core-*.whl")).write_bytes(next(wheels.glob("kairos_core-*.whl")).read_bytes())
-    mixed = pack(tmp_path / "mixed", "99.0.0-mixed", released, libraries)
-    async with Lab(containers=True, systemd=True) as lab:
-        fleet = LabFleet(lab, laptop := Agent(await lab.add("laptop")), Network.new(1, operator=True))
-        laptop.configure(fleet.network.cloud_config())
-        laptop.machine.path(KEY_FILE).write_text(fleet.network.operator_key)
-        await laptop.machine.start("kairos", "bridge", "--config", CONFIG)
-        await asyncio.gather(*[install(await fleet.add(name), old) for name in ("master", "worker")])
-        await fleet.wait_until_ready()
-        before = [await kubernetes_process(each) for each in fleet.nodes]
-        for command, build in (
-            (("upgrade", "agent", str(new)), "99.0.0-new"),
-            (("rollout", "undo"), "0.2.0-old"),
-            (("upgrade", "agent", str(mixed)), "99.0.0-mixed"),
-        ):
-            await fleet.kairos(*command, "--yes")
-            await fleet.wait_until_ready()
-            assert {each.machine.path("/opt/kairos/current").readlink().name for each in fleet.nodes} == {build}
-        assert [await kubernetes_process(each) for each in fleet.nodes] == before
-        assert "master, worker" in await fleet.kairos("backup", "create")
-        listed = await fleet.nodes[0].machine.run(KAIROS, "plugins", "list", "--json")
-        assert "failed" not in {each["state"] for each in json.loads(listed.stdout)}
-
-
-async def test_the_real_archive_of_the_release_is_upgraded_from_a_url_and_back(archive_for, libraries, tmp_path):
-    old = await asyncio.to_thread(build_released_archive, RELEASE_0_2_0, tmp_path / "release", libraries)
+async def test_the_real_archive_of_the_release_is_upgraded_from_a_url_and_back(archive_for, released_archive):
+    old = released_archive
     new = await asyncio.to_thread(archive_for, native_architecture())
     async with Lab(containers=True, systemd=True) as lab:
         fleet = await LabFleet.create(lab)

@@ -1,8 +1,9 @@
-"""Holders keep two copies of each backup by themselves, also beside the agents of 0.3.0."""
+"""Holders keep two copies of each backup by themselves, also those that 0.3.0 has taken."""
 
 import asyncio
 import json
 import re
+import shutil
 import signal
 from pathlib import Path
 
@@ -14,7 +15,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.volumes import fetch_restic
 from tests.system.conftest import build_released_wheels, make_venv
-from tests.system.volumes.test_volumes import TIMEOUT, Cluster, directory_of, held_files
+from tests.system.volumes.test_volumes import TIMEOUT, Cluster, directory_of
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
 
@@ -93,15 +94,11 @@ async def form_released_cluster(lab, released):
     return cluster
 
 
-async def upgrade(cluster, number):
-    await cluster.nodes[number].stop(signal.SIGTERM)
-    agent = await start_agent(cluster, number, "kairos")
-    await cluster.until_ready()
-    return agent
-
-
 async def old_command(cluster, released, *words):
-    done = await cluster.laptop.machine.run(released, *words, env={"KAIROS_OPERATOR_KEY": KEY_FILE}, timeout=TIMEOUT)
+    """Run the released command on the master, because the laptop has today's bridge."""
+    master = cluster.nodes[0].machine
+    master.path(KEY_FILE).write_text(cluster.network.operator_key)
+    done = await master.run(released, *words, env={"KAIROS_OPERATOR_KEY": KEY_FILE}, timeout=TIMEOUT)
     return done.stdout
 
 
@@ -126,39 +123,32 @@ async def replace_holder(cluster, old_holder):
 
 
 @pytest.mark.thorough
-async def test_backups_and_exports_of_the_last_release_restore_and_its_holder_works_beside_a_new_one(
+async def test_backups_and_exports_of_0_3_0_restore_and_move_to_a_new_holder(
     lab: Lab, tmp_path: Path, libraries: Path
 ) -> None:
     wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
     released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
     cluster = await form_released_cluster(lab, released)
-    old_holder = cluster.nodes[2]
     await cluster.add_volume("db", cluster.nodes[1])
     first = await old_backup(cluster, released, "all are old")
     await old_command(cluster, released, "volume", "export", "/run/tmp/export")
+    shutil.copytree(cluster.nodes[0].machine.path("/run/tmp/export"), cluster.laptop.machine.path("/run/tmp/export"))
 
-    master = await upgrade(cluster, 0)
-    second = await eventually(lambda: old_backup(cluster, released, "the node is old"), TIMEOUT)
-    await until_held(cluster, "db", [first, second], [master, old_holder])
-
-    owner = await upgrade(cluster, 1)
+    for agent in cluster.nodes:
+        await agent.stop(signal.SIGTERM)
+    master, owner, old_holder = [await start_agent(cluster, number, "kairos") for number in range(3)]
+    await cluster.until_ready()
     file = directory_of(owner, "db") / "file"
-    file.write_text("one holder is old")
-    third = await eventually(lambda: cluster.back_up("db"), TIMEOUT)
-    assert third["holders"] == [master.name, old_holder.name]
-    assert third["id"] in await old_command(cluster, released, "volume", "list", "db")
-
-    await cluster.roll_back("db", second)
-    assert file.read_text() == "the node is old"
-    for path in held_files(master):  # now only the old holder can send the files
-        path.unlink()
+    file.write_text("all are new")
+    second = (await eventually(lambda: cluster.back_up("db"), TIMEOUT))["id"]
+    await until_held(cluster, "db", [first, second], [master, old_holder])
     await cluster.roll_back("db", first)
     assert file.read_text() == "all are old"
 
     new_holder = await replace_holder(cluster, old_holder)
-    await until_held(cluster, "db", [first, second, third["id"]], [new_holder])
-    await cluster.roll_back("db", third["id"])
-    assert file.read_text() == "one holder is old"
+    await until_held(cluster, "db", [first, second], [new_holder])
+    await cluster.roll_back("db", second)
+    assert file.read_text() == "all are new"
 
     await cluster.roll_back("db", "--from", "/run/tmp/export")
     assert file.read_text() == "all are old"
