@@ -233,10 +233,11 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     drain = find_drain(client, *_drained_nodes(plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
+        loss = Loss(api=api, peer=plan["peer"], successor=plan["successor"], is_in_place=plan["is_in_place"])
         with text_beside_json(as_json):
             lines = _replacement_plan(client, plan, will_restore=yes and not no_wait)
-            click.echo("\n".join(map(printable, (*lines, *drain.plan()))))
-            plan_loss(Loss(api=api, peer=plan["peer"], successor=plan["successor"], is_in_place=plan["is_in_place"]))
+            click.echo("\n".join(map(printable, (*lines, *_keys_on_disk(loss), *drain.plan()))))
+            plan_loss(loss)
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)
@@ -314,7 +315,6 @@ def _replacement_plan(client: ApiClient, plan: Removal, *, will_restore: bool) -
     yield "If the old machine returns, it erases Kubernetes, its data and its identity, and leaves the network."
     if paths := (find_removal(client, plan["peer"]) or {}).get("set_aside"):
         yield f"That includes the control plane data that was set aside on it: {', '.join(paths)}"
-    yield from _keys_on_disk(client, plan["peer"])
 
 
 def _request_replacement(client: ApiClient, signer: Signer | None, plan: Removal) -> None:
