@@ -39,7 +39,7 @@ def perform(request: Mapping[str, Any]) -> dict[str, Any]:
         headers["Authorization"] = basic_authorization(unquote_to_bytes(login))
     url = parts._replace(netloc=address).geturl()
     with send(f"{request['method']} {url}", headers, SOCKET_TIMEOUT, request["body"].encode() or None) as response:
-        result = {"status": response.status, "retry_after": _retry_after(response.headers)}
+        result: dict[str, Any] = {"status": response.status, "retry_after": _retry_after(response.headers)}
         with suppress(OSError, HTTPError):  # the status alone says that the message has arrived
             if request["wants_body"]:
                 result["body"] = response.read(MAX_ANSWER).decode(errors="replace")
