@@ -14,9 +14,9 @@ from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import OUTDATED, write_file
 from kairos_fleet.rollout.state import Step
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
 if TYPE_CHECKING:
@@ -46,14 +46,14 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
             was_master = before is not None and before.startswith(f"{cluster.id} master ")
             await _adopt(fleet, cluster, plan, was_master=was_master)
         if before != place:
-            with suppress(FleetError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
+            with suppress(OperationError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
                 await finish_in_thread(write_file, file, place.encode())
         if is_master:
             if staged := await asyncio.to_thread(read_staged, host.state_directory, cluster.origin):
                 # The engine's restore may have moved a directory with some of them aside.
                 await finish_in_thread(put_files_back, masters, staged, replaces=False)
             await asyncio.to_thread(masters.use)
-    except FleetError as error:
+    except OperationError as error:
         raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
 
 
@@ -68,7 +68,7 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
             await _install_settings(fleet, definition)
         except KairosError as error:
             if cluster.masters != {fleet.host.me.peer}:
-                raise FleetError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
+                raise OperationError(f"{str(error).rstrip('.')}. To send the settings again: kairos apply") from None
             logger.error("starting without the applied settings, because only a master can change them: %s", error)
     if staged:
         await finish_in_thread(put_files_back, masters, staged, replaces=True)

@@ -8,8 +8,8 @@ from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Role, Severity, Stream
-from kairos_fleet.errors import FleetError
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 
 if TYPE_CHECKING:
@@ -61,9 +61,12 @@ class FleetJob(Job):
                 each.cancel()
 
     def open(self) -> Fleet:
-        """Return this node's `Fleet` object, which is created on first use. Raises FleetError before the job starts."""
+        """Return this node's `Fleet` object, which is created on first use.
+
+        Raises OperationError before the job starts.
+        """
         if self._host is None:
-            raise FleetError("the agent is still starting. Try again in a few seconds")
+            raise OperationError("the agent is still starting. Try again in a few seconds")
         if self._fleet is None:
             from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
 
@@ -150,10 +153,10 @@ class FleetJob(Job):
 
 
 async def fleet_of(node: JobHost | Control) -> Fleet:
-    """Return a node's `Fleet` object. Raises FleetError if the background job `fleet` does not run there."""
+    """Return a node's `Fleet` object. Raises OperationError if the background job `fleet` does not run there."""
     job = node.job(NAME)
     if not isinstance(job, FleetJob):
-        raise FleetError(
+        raise OperationError(
             "this agent does not run the job 'fleet', which this command needs. Add the job to p2p.plugins.jobs, and "
             "restart the agent"
         )

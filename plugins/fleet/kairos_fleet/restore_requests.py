@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any
 
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 PREFIX = "fleet/prepare/"
 """The key of a request is this prefix and the cluster's ID."""
@@ -24,7 +24,7 @@ NO_RELEASE = "no-release"
 """The `code` of a failure that `NoReleaseError` describes."""
 
 
-class NoReleaseError(FleetError):
+class NoReleaseError(OperationError):
     """A node could restore a backup once it has the files of the backup's release."""
 
 

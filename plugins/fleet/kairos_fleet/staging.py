@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core import EngineError, Snapshot
-from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import make_directory, write_file
+from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 
@@ -35,7 +35,7 @@ class Staging:
         self._root = state_directory / _ROOT
 
     async def load(self) -> None:
-        """Find the complete snapshots of an earlier process, and delete incomplete ones. Raises FleetError."""
+        """Find the complete snapshots of an earlier process, and delete incomplete ones. Raises OperationError."""
         with disk_errors(f"read {self._root}"):
             await asyncio.to_thread(self._load)
 

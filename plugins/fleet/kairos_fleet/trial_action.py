@@ -16,12 +16,12 @@ from kairos_app.install.this_agent import restart_agent
 from kairos_app.install.trial import Trial, TrialStep
 from kairos_core import EngineState, KairosError, PeerId, Role
 from kairos_core.model import READY_TIMEOUT
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.reachability import PROBLEMS, passed_checks
 from kairos_fleet.rollout.health import StartWatch, has_pod_network, require_accepted_arguments, too_slow, why_not_ready
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.errors import OperationError, disk_errors
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
@@ -92,17 +92,17 @@ class TrialAction(Action):
                 await on_disk(self.switch, order)
                 restart_agent()
                 await asyncio.sleep(LONGEST_WAIT)
-                raise FleetError("the agent did not restart")
+                raise OperationError("the agent did not restart")
             await self._wait_until_healthy(await on_disk(lambda: trial.notes))
             is_confirmed = await on_disk(trial.confirm)
         if not is_confirmed:
-            raise FleetError(trial.reason)
+            raise OperationError(trial.reason)
         await self._close()
 
     async def revert(self, order: Order) -> None:
         if await self._step(order) is TrialStep.CONFIRMED:
             await self._close()
-            raise FleetError("the change is not undone, because the machine has confirmed that it works")
+            raise OperationError("the change is not undone, because the machine has confirmed that it works")
         if await self._step(order) is None:
             await self._close()
             return
@@ -110,11 +110,11 @@ class TrialAction(Action):
         deadline = time.monotonic() + LONGEST_WAIT
         while self._trial.step is not TrialStep.UNDONE:  # the agent with the failed change is stopped in this loop
             if time.monotonic() > deadline:
-                raise FleetError("the service kairos-trial did not undo the change. See its log")
+                raise OperationError("the service kairos-trial did not undo the change. See its log")
             await asyncio.sleep(POLL)
         try:
             await self._wait_until_healthy(await on_disk(lambda: self._trial.notes), is_back=True)
-        except FleetError:
+        except OperationError:
             await self._close()
             raise
         await self._close()
@@ -191,7 +191,7 @@ class TrialAction(Action):
                     self._trial.report, f"it was not healthy in time after its restart. Last problem: {problem}"
                 )
                 if has_failed or (network_problem and now - last_connected >= LONGEST_WAIT):
-                    raise FleetError(problem)
+                    raise OperationError(problem)
                 if now - began >= READY_TIMEOUT:
                     raise too_slow(problem.removeprefix(_NOT_READY))
             elif now - last_problem >= (POLL if is_back else STABLE):

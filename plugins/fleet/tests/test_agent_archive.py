@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 from kairos_fleet.agent.archive import read_archive
-from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest
+
+from kairos_sdk.errors import OperationError
 
 ARM64 = b"\x7fELF".ljust(18, b"\0") + b"\xb7\0"
 
@@ -35,13 +36,13 @@ def test_an_archives_cpu_architecture_is_read_from_its_content(tmp_path: Path) -
 
 @pytest.mark.parametrize(("checksums", "problem"), [((), "cannot verify"), (("0" * 64,), "is damaged")])
 def test_an_archive_without_a_matching_checksum_is_refused(tmp_path: Path, checksums: tuple[str], problem: str) -> None:
-    with pytest.raises(FleetError, match=problem):
+    with pytest.raises(OperationError, match=problem):
         read_archive(write_archive(tmp_path), checksums)
 
 
 def test_an_archive_with_a_path_traversal_in_its_build_name_is_refused(tmp_path: Path) -> None:
     path = write_archive(tmp_path, b"../../usr")
-    with pytest.raises(FleetError, match="not an archive of Kairos"):
+    with pytest.raises(OperationError, match="not an archive of Kairos"):
         read_archive(path, [file_digest(path)])
 
 
@@ -56,7 +57,7 @@ def test_oversized_headers_are_refused_in_little_memory(tmp_path: Path, kind: by
     path.write_bytes(gzip.compress(header.tobuf(tarfile.GNU_FORMAT) * count) + zeros + path.read_bytes())
     tracemalloc.start()
     try:
-        with pytest.raises(FleetError, match="not an archive of Kairos"):
+        with pytest.raises(OperationError, match="not an archive of Kairos"):
             read_archive(path, [file_digest(path)])
         assert tracemalloc.get_traced_memory()[1] < 8 << 20
     finally:
@@ -66,5 +67,5 @@ def test_oversized_headers_are_refused_in_little_memory(tmp_path: Path, kind: by
 def test_a_truncated_archive_is_refused(tmp_path: Path) -> None:
     path = write_archive(tmp_path)
     path.write_bytes(path.read_bytes()[:60])
-    with pytest.raises(FleetError, match="not an archive of Kairos"):
+    with pytest.raises(OperationError, match="not an archive of Kairos"):
         read_archive(path, [file_digest(path)])

@@ -9,11 +9,12 @@ from types import SimpleNamespace
 import pytest
 from kairos_fleet.agent import unpacking
 from kairos_fleet.client.transfers import RolloutDownloads
-from kairos_fleet.errors import FleetError
+
+from kairos_sdk.errors import OperationError
 
 
 async def test_the_error_of_the_child_reaches_the_rollout(tmp_path):
-    with pytest.raises(FleetError, match="installed with pip or uv, not from an archive"):
+    with pytest.raises(OperationError, match="installed with pip or uv, not from an archive"):
         await unpacking.unpack(tmp_path / "kairos.tar.gz", "1.0.0-a")
 
 

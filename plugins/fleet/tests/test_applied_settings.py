@@ -15,7 +15,6 @@ from kairos_fleet.apply.sealing import read_layers, seal_layers
 from kairos_fleet.cli.apply import _listing, _read
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
 from kairos_fleet.client.settings import SettingsFile
-from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import ask
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import Machine
@@ -23,6 +22,7 @@ from kairos_fleet.rollout.planning import Machine
 from kairos_app.doctor.partial_config import SettingText, read_partial_config
 from kairos_core import ConfigError, Identity, PeerId
 from kairos_core.yaml.parsers import load_yaml
+from kairos_sdk.errors import OperationError
 from kairos_testing.agents import Network
 
 ALL, WORKERS, SHOP = Selector(), Selector(role="worker"), Selector(sites=("shop",))
@@ -50,7 +50,7 @@ def test_a_reset_that_cannot_fetch_the_settings_stops_the_outside_copy_only_on_r
     failure = {"done": True, "result": "no machine has the file"}
     signer: Any = SimpleNamespace(client=SimpleNamespace(post=lambda *_: failure, get=lambda _: {"offsite": offsite}))
     target = {"sha256": "0" * 64, "size": 1}
-    with pytest.raises(FleetError, match=r"the outside copy would stop.* add: --unset p2p\.offsite"):
+    with pytest.raises(OperationError, match=r"the outside copy would stop.* add: --unset p2p\.offsite"):
         layers_before_reset(signer, target, ())
     assert layers_before_reset(signer, target, ["p2p.offsite"]) is None
     assert "The outside copy to /nas stops" in capsys.readouterr().err
@@ -82,7 +82,7 @@ def test_applied_settings_can_be_read_only_by_their_recipients() -> None:
     assert b"swordfish" not in content
     assert secret.open(secret.key_for(worker) or b"") == layers[1]
     assert secret.key_for(master) is None
-    with pytest.raises(FleetError, match="does not decrypt"):
+    with pytest.raises(OperationError, match="does not decrypt"):
         secret.open(common.key_for(master) or b"")
 
 
@@ -110,7 +110,7 @@ async def test_only_the_selected_members_get_the_key_to_encrypted_settings(netwo
     key = bytes.fromhex((await ask(late, holder.peer, request))["key"])
     assert read_layers(content)[0].open(key) == secret
     for asker in (master, revoked):
-        with pytest.raises(FleetError, match="not for the machine that asks"):
+        with pytest.raises(OperationError, match="not for the machine that asks"):
             await ask(asker, holder.peer, request)
 
 
@@ -179,7 +179,7 @@ def test_apply_warns_only_about_the_block_of_an_engine_that_the_cluster_does_not
 def test_apply_refuses_a_choice_of_plugins_that_machines_cannot_try(tmp_path: Path, choice: str, error: str) -> None:
     (file := tmp_path / "change.yaml").write_text(f"p2p: {{plugins: {{{choice}}}}}")
     machines = [Machine(peer=PeerId(bytes(32)), name="a", is_master=True, engine="k3s")]
-    with pytest.raises(FleetError, match=error):
+    with pytest.raises(OperationError, match=error):
         _read(file, machines)
 
 
@@ -199,7 +199,7 @@ async def test_a_machine_refuses_a_plugin_that_it_lacks_although_the_laptop_allo
     action = ApplySettings(master.fleet)
     action._prepared.parent.mkdir(parents=True, exist_ok=True)
     action._prepared.write_text(format_file(values))
-    with pytest.raises(FleetError, match=r"would be invalid: kairos apply, line \d+: no discovery is called 'owl'"):
+    with pytest.raises(OperationError, match=r"would be invalid: kairos apply, line \d+: no discovery is called 'owl'"):
         await action._validate()
 
 

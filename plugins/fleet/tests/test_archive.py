@@ -13,9 +13,9 @@ from pathlib import Path
 import pyrage
 import pytest
 from kairos_fleet.backup import archive
-from kairos_fleet.errors import FleetError
 
 from kairos_core import Identity
+from kairos_sdk.errors import OperationError
 
 OPERATOR = Identity(b"o" * 32).peer_id.public_key
 DATA = os.urandom(200_000)
@@ -36,7 +36,7 @@ def backup(files: Path) -> tuple[Path, str]:
 
 def refusal(path: Path, key: str) -> str:
     before = set(path.parent.iterdir())
-    with pytest.raises(FleetError) as error:
+    with pytest.raises(OperationError) as error:
         archive.read(path, [key], path.with_name("restored"))
     assert set(path.parent.iterdir()) == before
     return str(error.value)
@@ -92,7 +92,7 @@ def test_the_error_for_a_wrong_backup_key_names_the_key_as_the_cause(backup) -> 
 
 def test_unpacking_never_replaces_existing_files(backup, files: Path) -> None:
     (files / "token").write_text("newer")
-    with pytest.raises(FleetError, match="not empty"):
+    with pytest.raises(OperationError, match="not empty"):
         archive.read(backup[0], [backup[1]], files)
     assert (files / "token").read_text() == "newer"
 
@@ -127,13 +127,13 @@ def test_an_archive_that_kairos_did_not_write_is_refused(tmp_path: Path, names, 
 
 
 def test_a_full_disk_stops_packing_with_the_reason(files: Path) -> None:
-    with pytest.raises(FleetError, match="No space left on device"):
+    with pytest.raises(OperationError, match="No space left on device"):
         archive.pack(files, Path("/dev/full"), OPERATOR, {"time": 7})
 
 
 def test_an_unreadable_file_stops_packing_with_the_reason(files: Path) -> None:
     (files / "zz").mkdir()
-    with pytest.raises(FleetError, match="Is a directory"):
+    with pytest.raises(OperationError, match="Is a directory"):
         archive.pack(files, files.with_name("a.age"), OPERATOR, {"time": 7})
 
 

@@ -6,7 +6,8 @@ from pathlib import Path
 import pytest
 from kairos_fleet.backup_test import master
 from kairos_fleet.backup_test.reading import Refusal, read_everything
-from kairos_fleet.errors import FleetError
+
+from kairos_sdk.errors import OperationError
 
 
 def server(**answers):
@@ -32,7 +33,7 @@ def test_all_pages_are_read_and_a_group_that_a_pod_serves_is_named():
 
 
 def test_one_unreadable_page_fails_the_test():
-    with pytest.raises(FleetError, match="cannot read the secrets: no key"):
+    with pytest.raises(OperationError, match="cannot read the secrets: no key"):
         read_everything(server(last=Refusal(500, '{"message": "no key"}')))
 
 
@@ -40,13 +41,13 @@ def test_one_unreadable_page_fails_the_test():
 def test_a_test_is_refused_where_memory_or_disk_is_short(monkeypatch, memory, disk, words):
     monkeypatch.setattr(master, "available_memory", lambda: memory)
     monkeypatch.setattr(master, "spare_space", lambda *_: disk)
-    with pytest.raises(FleetError, match=words):
+    with pytest.raises(OperationError, match=words):
         master.require_resources(Path(), 10**9)
 
 
 async def test_an_engine_without_the_ability_refuses(network, tmp_path):
     (boss,) = await network.with_master()
-    with pytest.raises(FleetError, match="engine cannot test backups"):
+    with pytest.raises(OperationError, match="engine cannot test backups"):
         await master.run_backup_test(boss.fleet, tmp_path / "file", "key", tmp_path / "data")
 
 

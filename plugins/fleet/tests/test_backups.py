@@ -12,12 +12,12 @@ from kairos_fleet.backup import master, packing
 from kairos_fleet.backup.policy import DAY
 from kairos_fleet.backup.record import Listed, request_to_sign
 from kairos_fleet.cli.lost_backups import goes_with, last_backup_warning
-from kairos_fleet.errors import FleetError
 from kairos_fleet.job import FleetJob
 from kairos_fleet.messages import ask
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import EngineError, EngineState, ExternalDatastoreError, Identity, Role, __version__
+from kairos_sdk.errors import OperationError
 from kairos_testing.engines import FakeDatastore
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
@@ -119,7 +119,7 @@ async def test_an_engine_without_backup_support_refuses_a_backup_and_raises_no_w
     boss = await network.add("boss")
     boss.engine.datastore = lambda: None
     network.elect(boss)
-    with pytest.raises(FleetError, match="cannot back up this cluster's datastore"):
+    with pytest.raises(OperationError, match="cannot back up this cluster's datastore"):
         await boss.backups.request(0)
     assert (boss.published("fleet-backups"), boss.jobs["fleet"].examine(), boss.jobs["fleet"].metrics()) == ({}, (), ())
 
@@ -150,9 +150,9 @@ async def test_a_final_backup_can_be_taken_on_a_master_that_is_not_ready(network
     boss, worker = await network.with_master("one")
     network.elect(boss, is_paused=True)
     boss.engine_state = EngineState.STOPPED
-    with pytest.raises(FleetError, match="not ready"):
+    with pytest.raises(OperationError, match="not ready"):
         await boss.backups.create()
-    with pytest.raises(FleetError, match="not a master"):
+    with pytest.raises(OperationError, match="not a master"):
         await worker.backups.create(final=True)
     record, key = await boss.backups.create(final=True)
     path = await worker.backups.fetch(record.blob)
@@ -167,7 +167,7 @@ async def test_a_final_backup_does_not_stop_the_api_server_after_the_pause_was_c
         final = asyncio.create_task(boss.backups.create(final=True))
         await asyncio.sleep(0)
         network.elect(boss, is_paused=False)
-    with pytest.raises(FleetError, match="pause of the API server has ended"):
+    with pytest.raises(OperationError, match="pause of the API server has ended"):
         await final
     assert await (await boss.engine.service()).is_running()
 
@@ -177,7 +177,7 @@ async def test_a_master_does_not_back_up_data_that_a_restore_is_about_to_replace
     network.elect(boss, generation=2, origin="restore", has_data=False)
     monkeypatch.setattr(master, "FIRST_DELAY", 0)
     assert not boss.backups._master_duties()._is_due()
-    with pytest.raises(FleetError, match="does not have the cluster's current data"):
+    with pytest.raises(OperationError, match="does not have the cluster's current data"):
         await boss.backups.create()
 
 
@@ -282,7 +282,7 @@ async def test_backups_announced_by_a_replaced_master_are_ignored(network) -> No
         boss.backups.holdings.announce = lambda: None
         boss.publish("fleet-backups", {"newest": stale.to_json()})
         assert one.backups.health().newest.id == (await listed(one))[0][0] == restored.id
-        with pytest.raises(FleetError, match="only a master"):
+        with pytest.raises(OperationError, match="only a master"):
             await ask(boss, one.peer, {"request": "hold", "record": stale.to_json()})
 
 
@@ -306,7 +306,7 @@ async def test_a_worker_can_neither_forge_a_backup_nor_make_one_expire(network) 
         own, forged = evil.record(age=day * DAY, holders=(one.peer,)), evil.record(master=boss.peer)
         await evil.backups.catalogue.add(own)
         evil.publish("fleet-backups", {"newest": (own, forged)[day % 2].to_json(), "earlier": {str(evil.peer): 1}})
-        with pytest.raises(FleetError, match="only a master"):
+        with pytest.raises(OperationError, match="only a master"):
             await ask(evil, one.peer, {"request": "hold", "record": own.to_json()})
     evil.publish("fleet-backups", {"newest": one.backups.health().newest.to_json(), "error": "false alarm"})
     evil.put(boss.store.path(good.blob).read_bytes())
@@ -317,7 +317,7 @@ async def test_a_worker_can_neither_forge_a_backup_nor_make_one_expire(network) 
 
 async def test_backup_metadata_from_another_network_is_refused(network) -> None:
     boss, one = await network.with_master("one")
-    with pytest.raises(FleetError, match="not valid"):
+    with pytest.raises(OperationError, match="not valid"):
         await ask(boss, one.peer, {"request": "hold", "record": boss.record(scope="other").to_json()})
 
 
@@ -325,10 +325,10 @@ async def test_a_worker_needs_a_fresh_signature_of_the_operator_key_to_request_a
     boss, worker = await network.with_master("one")
     text = request_to_sign(boss.backups.holdings.scope, 0)
     for signature in ("", "xyz", worker.identity.sign(text).hex()):
-        with pytest.raises(FleetError, match="needs the operator key"):
+        with pytest.raises(OperationError, match="needs the operator key"):
             await worker.backups.request(0, signature)
     record = await worker.backups.request(0, network.operator.sign(text).hex())
-    with pytest.raises(FleetError, match="another backup was taken"):
+    with pytest.raises(OperationError, match="another backup was taken"):
         await worker.backups.request(0, network.operator.sign(text).hex())
     assert boss.held() == worker.held() == [record.id]
 
@@ -357,7 +357,7 @@ async def test_a_full_disk_on_the_master_leaves_the_existing_backups(network, mo
     before = [(await boss.take()).id for _ in range(2)][::-1]
     usage = shutil.disk_usage("/")._replace(total=100_000_000, free=1_000_000)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    with pytest.raises(FleetError, match=r"almost full. Free more than 9.0 MB"):
+    with pytest.raises(OperationError, match=r"almost full. Free more than 9.0 MB"):
         await boss.backups.create()
     assert boss.held() == before
     assert not boss.backups.holdings.work_directory.exists()

@@ -11,13 +11,13 @@ import tracemalloc
 from contextlib import suppress
 
 import pytest
-from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import ask
 
 from kairos_core import KairosError, TransportError
 from kairos_sdk.blobs import transfer
 from kairos_sdk.blobs.store import KEEP_UNPINNED
 from kairos_sdk.blobs.transfer import CHUNK
+from kairos_sdk.errors import OperationError
 from kairos_sdk.peers import messages
 from tests.virtual_clock import virtual_clock
 
@@ -42,7 +42,7 @@ def lie(message: bytes) -> bytes:
 async def test_a_transfer_resumes_after_a_restart(network) -> None:
     source, target = await network.add("source"), await network.add("target")
     blob, source.tamper = source.put(DATA), break_after(5)
-    with pytest.raises(FleetError, match="source: the stream has ended"):
+    with pytest.raises(OperationError, match="source: the stream has ended"):
         await target.blobs.fetch(blob, [source.peer])
     assert not target.store.has(blob)
     await target.stop()
@@ -65,7 +65,7 @@ async def test_a_transfer_resumes_after_a_restart(network) -> None:
 async def test_a_peer_that_serves_wrong_data_is_reported_and_the_next_is_used(network, tamper, reason) -> None:
     liar, honest, target = [await network.add(name) for name in ("liar", "honest", "target")]
     blob, liar.tamper = liar.put(DATA), tamper()
-    with pytest.raises(FleetError, match=reason):
+    with pytest.raises(OperationError, match=reason):
         await target.blobs.fetch(blob, [liar.peer])
     assert not target.store.has(blob)
     honest.put(DATA)
@@ -90,11 +90,11 @@ async def test_a_failed_download_names_each_peer_that_could_not_supply_the_file(
     off, empty, silent, target = [await network.add(name) for name in ("off", "empty", "silent", "target")]
     blob = off.put(DATA)
     await off.stop()
-    with pytest.raises(FleetError, match="empty: it does not have the file; off: it does not answer"):
+    with pytest.raises(OperationError, match="empty: it does not have the file; off: it does not answer"):
         await target.blobs.fetch(blob, [off.peer, empty.peer])
     monkeypatch.setattr(messages, "TIMEOUT", 0.05)
     silent.fleet.handlers["blob"] = lambda *_: asyncio.Future()
-    with pytest.raises(FleetError, match="silent: the peer sent nothing"):
+    with pytest.raises(OperationError, match="silent: the peer sent nothing"):
         await target.blobs.fetch(blob, [silent.peer])
 
 
@@ -127,7 +127,7 @@ async def test_a_transfer_leaves_a_tenth_of_the_disk_free(network, monkeypatch) 
     source, target = await network.add("source"), await network.add("target")
     usage = shutil.disk_usage("/")._replace(total=100_000_000, free=10_500_000)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
-    with pytest.raises(FleetError, match=r"the disk is almost full. Free 548.6 kB"):
+    with pytest.raises(OperationError, match=r"the disk is almost full. Free 548.6 kB"):
         await target.blobs.fetch(source.put(DATA), [source.peer])
     assert not network.traffic
 

@@ -3,9 +3,9 @@
 import shutil
 
 import pytest
-from kairos_fleet.errors import FleetError
 
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 
 
 async def test_a_worker_near_the_kubelets_threshold_refuses_a_copy_and_says_so(network, monkeypatch):
@@ -24,5 +24,5 @@ async def test_one_kind_of_files_does_not_use_the_budget_of_another(network):
     node.store.pins.append(lambda: [upgrade.digest, backup.digest])
     node.store.require_room(new)
     node.store.backups = [backup.digest]
-    with pytest.raises(FleetError, match=r"Raise p2p\.fleet\.quota_mb"):
+    with pytest.raises(OperationError, match=r"Raise p2p\.fleet\.quota_mb"):
         node.store.require_room(new)

@@ -5,13 +5,13 @@ from importlib.resources import files
 
 import pytest
 from kairos_fleet.cli.defragment import repair
-from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.space import Space
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_core import Identity
 from kairos_sdk.datastore import grpc
+from kairos_sdk.errors import OperationError
 
 
 def space(percent, *, has_alarm=False):
@@ -44,11 +44,11 @@ async def test_every_machine_warns_about_a_masters_etcd_but_not_about_a_workers_
 async def test_a_repair_needs_a_signature_only_if_there_is_an_operator_key(network):
     boss, worker = await network.with_master("worker")
     answers, message = boss.fleet.remote.answers, {"query": Query(subject="etcd-shrink").encode()}
-    with pytest.raises(FleetError, match="not signed"):
+    with pytest.raises(OperationError, match="not signed"):
         answers.authorize(worker.peer, "challenge", message)
     boss.operator = None
     assert answers.authorize(worker.peer, "challenge", message).subject == "etcd-shrink"
-    with pytest.raises(FleetError, match="not signed"):
+    with pytest.raises(OperationError, match="not signed"):
         answers.authorize(worker.peer, "challenge", {"query": Query(subject="agent").encode()})
 
 
@@ -60,7 +60,7 @@ def test_the_alarm_ends_only_after_all_online_members_have_room():
         steps.append(f"{subject} {master.name}")
         return space(100), space(sizes[master.name])
 
-    with pytest.raises(FleetError, match="objects fill etcd on b"):
+    with pytest.raises(OperationError, match="objects fill etcd on b"):
         repair(masters, step)
     sizes["b"] = 10
     repair(masters, step)

@@ -6,12 +6,12 @@ import time
 import pytest
 from kairos_fleet.backup import archive
 from kairos_fleet.client.backups import as_ssh_key
-from kairos_fleet.errors import FleetError
 from kairos_fleet.keys import set_aside
 from kairos_fleet.restore_requests import Request, Task
 
 from kairos_core import Identity
 from kairos_sdk.backup_keys import token_key
+from kairos_sdk.errors import OperationError
 
 OPERATOR = Identity(b"o" * 32)
 
@@ -68,17 +68,17 @@ async def test_set_aside_data_is_kept_whole_and_opens_only_with_the_operator_key
     (old / "tls/ca.key").write_text("secret")
 
     async def full_disk(*_):
-        raise FleetError("the disk is full")
+        raise OperationError("the disk is full")
 
     with monkeypatch.context() as patch:
         patch.setattr(set_aside.packing, "pack", full_disk)
-        with pytest.raises(FleetError):
+        with pytest.raises(OperationError):
             await set_aside.encrypt_directory(str(old), OPERATOR.peer_id, "boss")
     assert [each.name for each in old.iterdir()] == ["tls"]
     for _ in range(2):
         await set_aside.encrypt_directory(str(old), OPERATOR.peer_id, "boss")
     [file] = old.iterdir()
-    with pytest.raises(FleetError, match="another key"):
+    with pytest.raises(OperationError, match="another key"):
         archive.read(file, [as_ssh_key(Identity(b"w" * 32))])
     archive.read(file, [as_ssh_key(OPERATOR)], tmp_path / "opened")
     with tarfile.open(tmp_path / "opened/data.tar") as tar:

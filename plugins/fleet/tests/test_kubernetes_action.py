@@ -11,7 +11,6 @@ from unittest.mock import AsyncMock
 import pytest
 from kairos_engine_k3s.engine import K3sEngine
 from kairos_fleet.definition.kubernetes_target import Target, architecture_of
-from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import TOPIC, Inventory
 from kairos_fleet.kubernetes.action import KubernetesUpgrade
 from kairos_fleet.rollout.order import Order, key_of
@@ -20,6 +19,7 @@ from kairos_fleet.rollout.state import Step
 
 from kairos_core import Identity, Member
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 from tests.virtual_clock import virtual_clock
 
 OLD = "v1.33.4+k3s1"
@@ -36,7 +36,7 @@ def write_k3s(program, version):
 
 
 async def fetch_nothing(order, blob):
-    raise FleetError("no member has it")
+    raise OperationError("no member has it")
 
 
 def new_machine(root, installed=None, order=UNDO):
@@ -67,7 +67,7 @@ async def test_a_new_machine_installs_the_clusters_version_itself_if_no_upgrade_
 @pytest.mark.parametrize("order", [UNDO, None])
 async def test_a_new_machine_with_a_newer_minor_version_than_the_masters_does_not_start(tmp_path, order):
     _, action = new_machine(tmp_path, "v1.34.3+k3s1", order)
-    with pytest.raises(FleetError, match=r"has Kubernetes v1\.34\.3.* kairos upgrade kubernetes v1\.33\.4"):
+    with pytest.raises(OperationError, match=r"has Kubernetes v1\.34\.3.* kairos upgrade kubernetes v1\.33\.4"):
         await action.install_before_start(Target("k3s", OLD))
 
 
@@ -85,7 +85,7 @@ async def test_a_machine_goes_to_an_older_version_only_if_the_order_names_it(tmp
 async def test_a_running_machine_reports_that_a_rollback_lacks_the_release_files(tmp_path):
     engine, action = new_machine(tmp_path, "v1.33.1+k3s1")
     engine.service = engine.installed  # any result except None means that Kubernetes has started here
-    with pytest.raises(FleetError, match=NO_FILES):
+    with pytest.raises(OperationError, match=NO_FILES):
         await action.prepare(UNDO)
 
 
@@ -135,14 +135,14 @@ async def test_a_machine_returns_to_its_own_copy_if_no_member_has_the_files(tmp_
 async def test_a_machine_without_its_own_copy_reports_the_lost_files(tmp_path):
     order = order_with_lost_files()
     _, action = await upgraded_machine(tmp_path, "v1.33.1+k3s1", order)
-    with pytest.raises(FleetError, match=r"no member has it \(this machine has no copy of k3s v1\.33\.4"):
+    with pytest.raises(OperationError, match=r"no member has it \(this machine has no copy of k3s v1\.33\.4"):
         await action.prepare(order)
 
 
 async def test_an_own_copy_does_not_replace_the_files_that_the_operator_has_sent(tmp_path):
     order = order_with_lost_files(source=str(ME))
     _, action = await upgraded_machine(tmp_path, OLD, order)
-    with pytest.raises(FleetError, match=r"no member has it$"):
+    with pytest.raises(OperationError, match=r"no member has it$"):
         await action.prepare(order)
 
 
@@ -191,7 +191,7 @@ async def test_a_start_in_another_role_goes_back_only_for_an_order_that_is_not_d
 async def test_a_machine_whose_version_was_refused_does_not_wait_for_its_first_start(tmp_path):
     order = replace(order_with_lost_files(), batches=())
     _, action = new_machine(tmp_path, "v1.34.3+k3s1", order)
-    with pytest.raises(FleetError, match="To install that: kairos apply"):
+    with pytest.raises(OperationError, match="To install that: kairos apply"):
         await action.install_before_start(Target.from_json(order.target))
     assert await action.prepare(order) is Need.NOTHING
 
@@ -202,7 +202,7 @@ async def test_a_new_machine_keeps_the_k3s_of_its_os_image(tmp_path):
     engine, action = new_machine(tmp_path)
     await action.install_before_start(Target("k3s", OLD))
     assert engine.upgrader().is_from_os_image()
-    with pytest.raises(FleetError, match=r"upgrade the OS to an image with v1\.32\.1"):
+    with pytest.raises(OperationError, match=r"upgrade the OS to an image with v1\.32\.1"):
         await action.install_before_start(Target("k3s", "v1.32.1+k3s1"))
 
 

@@ -9,11 +9,11 @@ from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.cli.apply_effect import check_effect
 from kairos_fleet.definition.master_settings import MasterSettings, decode, encode, public
 from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, Definition, may_be_same
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_app.doctor.partial_config import SettingText
 from kairos_core import Attachment, Identity, NodePlan, Role, SecretStr
+from kairos_sdk.errors import OperationError
 
 CIDR, ENCRYPTION, DISABLE = "--service-cidr=10.99.0.0/16", "--secrets-encryption", "--disable=traefik"
 PASSWORD = "correct-horse"
@@ -61,19 +61,21 @@ def test_a_setting_that_was_added_by_mistake_after_the_creation_can_be_removed_a
 @pytest.mark.parametrize(("arguments", "words"), [((CIDR,), "with 10.99.0.0/16"), ((), "without it")])
 def test_a_machine_with_another_service_range_cannot_become_a_master(machine, arguments, words):
     second = machine("second", "--service-cidr=10.50.0.0/16")
-    with pytest.raises(FleetError, match=f"sets --service-cidr to 10.50.0.0/16, but the cluster was created {words}"):
+    with pytest.raises(
+        OperationError, match=f"sets --service-cidr to 10.50.0.0/16, but the cluster was created {words}"
+    ):
         second.take_over(created(machine, *arguments))
 
 
 def test_a_machine_that_names_the_default_service_range_cannot_become_the_master_of_another_one(machine):
-    with pytest.raises(FleetError, match=r"sets --service-cidr to 10\.43\.0\.0/16"):
+    with pytest.raises(OperationError, match=r"sets --service-cidr to 10\.43\.0\.0/16"):
         machine("second", "--service-cidr=10.43.0.0/16").check(created(machine, CIDR))
 
 
 def test_a_machine_without_a_file_that_a_setting_names_cannot_become_a_master(machine, tmp_path):
     policy = tmp_path / "audit.yaml"
     theirs = created(machine, f"--kube-apiserver-arg=audit-policy-file={policy}")
-    with pytest.raises(FleetError, match=f"needs the file {policy}. Copy it"):
+    with pytest.raises(OperationError, match=f"needs the file {policy}. Copy it"):
         machine("second").check(theirs)
     policy.touch()
     machine("second").check(theirs)
@@ -90,13 +92,13 @@ def test_the_database_is_the_same_setting_in_both_spellings(machine):
     theirs = created(machine, external_db=URL)
     assert public(theirs) == public(machine("second", DATABASE).effective())
     machine("second", DATABASE).check(theirs)
-    with pytest.raises(FleetError, match=r"external_db .* but the cluster was created with postgres://k3s@db/k3s"):
+    with pytest.raises(OperationError, match=r"external_db .* but the cluster was created with postgres://k3s@db/k3s"):
         machine("third", external_db=MOVED).check(theirs)
     machine("third", external_db=MOVED).check(theirs, may_move=True)
 
 
 def test_a_machine_with_a_database_cannot_become_a_master_of_a_cluster_without_one(machine):
-    with pytest.raises(FleetError, match="created without it"):
+    with pytest.raises(OperationError, match="created without it"):
         machine("second", external_db=URL).check(created(machine), may_move=True)
 
 
@@ -108,7 +110,7 @@ def test_the_database_of_an_upgraded_master_stays_when_it_is_removed_from_the_fi
 
 def test_a_master_needs_a_database_that_the_settings_omit_in_its_own_file_or_from_earlier(machine):
     machine("own", external_db=URL, is_reported=True).take_over({})
-    with pytest.raises(FleetError, match=r"saved settings lack p2p\.auto\.ha\.external_db"):
+    with pytest.raises(OperationError, match=r"saved settings lack p2p\.auto\.ha\.external_db"):
         machine("heir", is_reported=True).take_over({})
     machine("heir", is_reported=True).take_over(created(machine, external_db=URL))
     machine("heir", is_reported=True).take_over({})
@@ -129,7 +131,7 @@ def test_a_new_master_starts_with_the_inherited_database_unless_it_has_its_own_p
 
 def test_a_master_needs_the_tls_files_in_the_url_of_the_database(machine, tmp_path):
     theirs = created(machine, external_db=f"{URL}?sslmode=verify-full&sslrootcert={tmp_path}/ca.pem")
-    with pytest.raises(FleetError, match=f"needs the file {tmp_path}/ca.pem"):
+    with pytest.raises(OperationError, match=f"needs the file {tmp_path}/ca.pem"):
         machine("second").check(theirs)
 
 
@@ -165,7 +167,7 @@ def warnings(block, argument, shared, *nodes):
     ],
 )
 def test_the_plan_refuses_a_setting_that_cannot_take_effect(machine, block, argument, nodes, words):
-    with pytest.raises(FleetError, match=words) as refusal:
+    with pytest.raises(OperationError, match=words) as refusal:
         warnings(block, argument, created(machine, CIDR), *nodes)
     assert PASSWORD not in str(refusal.value)
 
@@ -215,10 +217,10 @@ def test_a_database_can_move_and_get_a_new_password_but_cannot_be_added(machine)
     assert apply_database(URL.replace(PASSWORD, "changed"), shared, "m1") == []
     assert apply_database(MOVED, shared) == []
     assert apply_database(URL, {}) == []  # a stored definition may not list it
-    with pytest.raises(FleetError, match=r"all masters need the same p2p\.auto\.ha\.external_db"):
+    with pytest.raises(OperationError, match=r"all masters need the same p2p\.auto\.ha\.external_db"):
         apply_database(MOVED, shared, "m1")
     with pytest.raises(
-        FleetError, match=r"external_db counts only when a cluster is created\. This one was created without"
+        OperationError, match=r"external_db counts only when a cluster is created\. This one was created without"
     ):
         apply_database(URL, {}, has_database=False)
 

@@ -6,7 +6,8 @@ import pytest
 from kairos_fleet.backup import archive, mirror, mirror_directory
 from kairos_fleet.backup.policy import RECENT
 from kairos_fleet.client.backups import as_ssh_key
-from kairos_fleet.errors import FleetError
+
+from kairos_sdk.errors import OperationError
 
 
 async def test_a_mirror_reports_a_missing_directory_and_then_catches_up(network, tmp_path, monkeypatch):
@@ -40,7 +41,7 @@ async def test_a_mirror_deletes_only_its_own_expired_backups(network, tmp_path):
 async def test_a_damaged_copy_is_never_kept_and_an_existing_one_is_repaired(network, tmp_path):
     [boss] = await network.with_master()
     record, other = boss.record(), boss.record()
-    with pytest.raises(FleetError, match="does not match its hash"):
+    with pytest.raises(OperationError, match="does not match its hash"):
         mirror_directory.store(tmp_path, record, boss.store.path(other.blob))
     assert not list(tmp_path.glob("kairos-*/*"))
     for _ in range(2):
@@ -57,7 +58,7 @@ async def test_nothing_is_written_below_a_missing_mount(network, tmp_path, monke
     (tmp_path / "fstab").write_text(f"# a comment\n\n/dev/a / ext4\n/dev/b none swap\nnas:/backups {point} nfs\n")
     monkeypatch.setattr("kairos_sdk.host.fstab.FSTAB", tmp_path / "fstab")
     record = boss.record()
-    with pytest.raises(FleetError, match="my nas is not mounted"):
+    with pytest.raises(OperationError, match="my nas is not mounted"):
         mirror_directory.store(nas, record, boss.store.path(record.blob))
     assert not list(nas.iterdir())
 

@@ -9,7 +9,8 @@ import pytest
 from kairos_fleet.backup.record import MAX_OMITTED, describe_omitted
 from kairos_fleet.definition import named_files
 from kairos_fleet.definition.named_files import NamedFile, add_to_backup, changes, find, put_back, read_list
-from kairos_fleet.errors import FleetError
+
+from kairos_sdk.errors import OperationError
 
 MEMBER = "kairos-file-0-x"
 
@@ -68,7 +69,7 @@ def test_a_file_from_a_private_directory_comes_back_private(tmp_path, backup):
 def test_only_a_file_of_this_machines_settings_is_replaced_and_the_old_one_is_kept(tmp_path, backup):
     (path := tmp_path / "key.yaml").write_text("ours")
     file = NamedFile(path=str(path), member=MEMBER)
-    with pytest.raises(FleetError, match="Move this machine's file away"):
+    with pytest.raises(OperationError, match="Move this machine's file away"):
         changes([file], backup, ())
     put_back(*changes([file], backup, [str(path)]), backup, path)
     assert [each.read_text() for each in sorted(tmp_path.glob("key.yaml*"))] == ["theirs", "ours"]
@@ -87,14 +88,14 @@ def test_only_a_file_of_this_machines_settings_is_replaced_and_the_old_one_is_ke
     ],
 )
 def test_a_backup_creates_no_file_on_which_another_program_acts(backup, path):
-    with pytest.raises(FleetError, match="does not write there"):
+    with pytest.raises(OperationError, match="does not write there"):
         changes([NamedFile(path=path, member=MEMBER)], backup, ())
 
 
 def test_a_link_does_not_lead_into_a_protected_directory(tmp_path, backup):
     (tmp_path / "manifests").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "manifests")
-    with pytest.raises(FleetError, match="does not write there"):
+    with pytest.raises(OperationError, match="does not write there"):
         changes([NamedFile(path=f"{tmp_path}/link/pod.yaml", member=MEMBER)], backup, ())
 
 
@@ -112,5 +113,5 @@ def test_a_link_does_not_lead_into_a_protected_directory(tmp_path, backup):
     ],
 )
 def test_an_invalid_list_of_files_is_refused(backup, value):
-    with pytest.raises(FleetError, match="damaged"):
+    with pytest.raises(OperationError, match="damaged"):
         read_list(value, backup)

@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 from click.testing import CliRunner
 from kairos_fleet.cli import backup
-from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite import writer
 from kairos_fleet.offsite.cluster_file import open_cluster_file, seal_cluster_file
 from kairos_fleet.offsite.copy import Copy
@@ -16,6 +15,7 @@ from kairos_fleet.offsite.report import TOPIC, VOLUMES_TOPIC, Report, State, rea
 from kairos_fleet.recovery import outside
 
 from kairos_core import Identity, SecretStr
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite import writer_queue
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, write_index
@@ -165,7 +165,7 @@ async def test_a_new_cluster_with_the_same_file_leaves_the_old_copy_alone(networ
     before = {path: path.read_bytes() for path in nas.rglob("*") if path.is_file()}
     await copy_all(boss, settings, [of_cluster(boss, "empty") for _ in range(5)])
     assert {path: path.read_bytes() for path in (nas / "cluster-lost").rglob("*") if path.is_file()} == before
-    with pytest.raises(FleetError, match=f"(?s)several clusters. Add --backup.*{lost.id}"):
+    with pytest.raises(OperationError, match=f"(?s)several clusters. Add --backup.*{lost.id}"):
         await download(nas)
     assert await download(nas, lost.id) == lost.id
 
@@ -193,7 +193,7 @@ async def test_the_backup_of_an_empty_cluster_is_not_copied_while_a_restore_repl
 async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     [boss] = await network.with_master()
     await copy_all(boss, settings_for(nas, OUTSIDER), [of_cluster(boss, "planted")])
-    with pytest.raises(FleetError, match=r"no index in .* is valid"):
+    with pytest.raises(OperationError, match=r"no index in .* is valid"):
         await download(nas)
 
     older = boss.record(time=1)
@@ -202,11 +202,11 @@ async def test_a_restore_accepts_only_what_a_valid_index_names(network, nas):
     await copy_all(boss, settings_for(nas, network.operator), [older, genuine])
     await copy_all(boss, settings_for(nas, OUTSIDER), [planted])
     assert await download(nas) == genuine.id
-    with pytest.raises(FleetError, match="is not the ID of one backup"):
+    with pytest.raises(OperationError, match="is not the ID of one backup"):
         await download(nas, planted.id)
 
     next(nas.rglob(f"*-{genuine.id}.age")).write_bytes(boss.store.path(planted.blob).read_bytes())
-    with pytest.raises(FleetError, match=f"(?s)is damaged. To restore another backup.*{older.id}"):
+    with pytest.raises(OperationError, match=f"(?s)is damaged. To restore another backup.*{older.id}"):
         await download(nas)
 
 
@@ -238,7 +238,7 @@ async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):
     bad = boss.record()
     await copy_all(boss, settings, [good])
     async with Store(Destination.from_settings(settings)) as store:
-        with pytest.raises(FleetError, match="does not match its hash"):
+        with pytest.raises(OperationError, match="does not match its hash"):
             await Copy(store, settings, "uid").add(bad, lambda: boss.backups.fetch(good.blob), time.time())
     assert stored(nas) == {good.id}
     assert await download(nas) == good.id
@@ -252,7 +252,7 @@ async def test_the_clusters_file_needs_the_operators_signature(network, nas):
     named = json.loads(index.read_bytes())["index"]["content"]["cluster_file"]
     data = (nas / named["file"]).read_bytes()
     assert open_cluster_file(data, bytes.fromhex(named["signature"]), [OUTSIDER, network.operator]) == "p2p: {}"
-    with pytest.raises(FleetError, match="has not signed it"):
+    with pytest.raises(OperationError, match="has not signed it"):
         open_cluster_file(data, OUTSIDER.sign(b"kairos cluster file 1" + data), [network.operator])
 
 
@@ -324,7 +324,7 @@ async def test_many_forged_indexes_are_named_by_the_writer_and_by_a_restore(netw
     for file in forged:
         file.write_text("{}")
     advice = f"move {forged[0].relative_to(nas)} and the later files out of that directory"
-    with pytest.raises(FleetError, match="damaged or forged"):
+    with pytest.raises(OperationError, match="damaged or forged"):
         await download(nas)
     assert advice in capsys.readouterr().err
     second = await boss.take()

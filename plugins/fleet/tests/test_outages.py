@@ -6,10 +6,9 @@ import time
 
 import pytest
 from kairos_fleet.backup import master
-from kairos_fleet.errors import FleetError
 
 from kairos_sdk.blobs.store import KEEP_UNPINNED
-from kairos_sdk.errors import OutageError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 from tests.transfers.slow_line import SlowLine
 from tests.virtual_clock import virtual_clock
@@ -71,7 +70,7 @@ async def test_a_search_among_lost_machines_fails_at_once(sites):
     line, home, shop, _ = sites
     await line.cut_after(0)
     async with asyncio.timeout(1):
-        with pytest.raises(FleetError, match="home1: the line is down"):
+        with pytest.raises(OperationError, match="home1: the line is down"):
             await shop.backups.fetch(home.put(b"x"), [home.peer])
 
 

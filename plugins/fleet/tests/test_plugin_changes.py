@@ -9,11 +9,11 @@ import pytest
 from kairos_fleet.agent.archive import read_archive
 from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.cli import upgrade_agent
-from kairos_fleet.errors import FleetError
 from kairos_fleet.files import file_digest
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_core import KairosError
+from kairos_sdk.errors import OperationError
 
 VPN = frozenset({"kairos-net-vpn"})
 INVENTORIES = [{"install": "archive", "plugins": ["acme-ups", "kairos-fleet"], "omitted_plugins": [*VPN]}]
@@ -103,6 +103,6 @@ def test_a_plugin_is_downgraded_only_on_request(release):
     archive, _ = release
     *others, newer = [{"name": "pi", "plugin_versions": {"acme-fan": each}} for each in ("1.8", "1.9+ff", "?", "1.10")]
     PluginChanges().refuse_downgrade(archive, [*INVENTORIES, *others])
-    with pytest.raises(FleetError, match=r"pi has the plugin acme-fan 1\.10, .* --with-plugin acme-fan"):
+    with pytest.raises(OperationError, match=r"pi has the plugin acme-fan 1\.10, .* --with-plugin acme-fan"):
         PluginChanges().refuse_downgrade(archive, [*others, newer])
     PluginChanges(added=frozenset({"acme-fan"})).refuse_downgrade(archive, [newer])

@@ -9,13 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.cli.remote_client import RemoteClient
-from kairos_fleet.errors import FleetError
 from kairos_fleet.remote import answer, relay
 from kairos_fleet.remote.request import MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import Identity, PeerId
+from kairos_sdk.errors import OperationError
 
 LOG, FOLLOW = Query(subject="engine", lines=100), Query(subject="engine", lines=100, follow=True)
 
@@ -72,7 +72,7 @@ async def test_a_machine_sends_its_log_to_the_operator_and_records_the_access(ne
 async def test_the_error_for_an_unreachable_machine_has_its_name(network) -> None:
     laptop, node = await network.add("laptop"), await network.add("node-2")
     await node.stop()
-    with pytest.raises(FleetError, match=r"^cannot connect to the agent of node-2, which may be restarting: "):
+    with pytest.raises(OperationError, match=r"^cannot connect to the agent of node-2, which may be restarting: "):
         await read(laptop, node)
 
 
@@ -87,9 +87,9 @@ async def test_a_log_request_with_a_missing_or_mismatched_signature_is_refused(n
     message = signed(**right | {name: value for name, value in wrong.items() if name == fault})
     message |= {"query": {"query": FOLLOW.encode()}, "unsigned": {"signature": None}}.get(fault, {})
     node.operator = None if fault == "no operator" else node.operator
-    with pytest.raises(FleetError, match="not signed with the operator key"):
+    with pytest.raises(OperationError, match="not signed with the operator key"):
         await remote.ask(opened["session"], message)
-    with pytest.raises(FleetError, match="has ended"):
+    with pytest.raises(OperationError, match="has ended"):
         await remote.ask(opened["session"], {})
     assert service.readers == 0
     assert "refused a remote request from member" in caplog.text
@@ -111,7 +111,7 @@ async def test_a_machine_can_refuse_each_kind_of_request(network, refused: str, 
     await node.stop()
     node._settings = FleetSettings(refuse=(refused,)), BackupSettings()
     await node.start()
-    with pytest.raises(FleetError, match=f"p2p.fleet.refuse lists {refused}"):
+    with pytest.raises(OperationError, match=f"p2p.fleet.refuse lists {refused}"):
         await read(laptop, node, Query(subject=subject))
 
 
@@ -128,7 +128,7 @@ async def test_log_streams_are_limited_in_number_and_end_when_the_client_is_gone
     laptop, node = await network.add("laptop"), await network.add("node")
     service = Service(node, itertools.repeat("endless"))
     sessions = [(await begin(laptop, node, FOLLOW))[0] for _ in range(answer.MAX_RUNNING["logs"])]
-    with pytest.raises(FleetError, match="too many"):
+    with pytest.raises(OperationError, match="too many"):
         await begin(laptop, node, FOLLOW)
     monkeypatch.setattr(relay, "IDLE", 0)
     await laptop.fleet.remote.ask(sessions.pop(), {})
@@ -141,7 +141,7 @@ async def test_a_signed_request_to_follow_a_log_has_a_time_limit(network, monkey
     node = await network.add("node")
     Service(node, ["a line"])
     monkeypatch.setattr(answer, "LONGEST_ANSWER", 0.01)
-    with pytest.raises(FleetError, match="Run the command again"):
+    with pytest.raises(OperationError, match="Run the command again"):
         await read(node, node, FOLLOW)
 
 
@@ -160,7 +160,7 @@ def test_the_command_rejects_an_invalid_or_endless_answer(item: object, error: s
     page = {"session": "s", "challenge": "c", "caller": str(key.peer_id), "items": [item]}
     client = RemoteClient(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), key)
     machine = Machine(peer=key.peer_id, name="node")
-    with pytest.raises(FleetError, match=error):
+    with pytest.raises(OperationError, match=error):
         client.doctor(machine, with_bundle=True)
     assert len(list(client.log(machine, LOG))) == LOG.lines
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from kairos_fleet.errors import FleetError
 from kairos_fleet.restart import action, machine
 from kairos_fleet.restart.action import Restart
 from kairos_fleet.rollout import health
@@ -19,6 +18,7 @@ from kairos_fleet.rollout.rules import Need
 from kairos_fleet.turns.local_turns import LocalTurns
 
 from kairos_core import EngineState, EngineStatus
+from kairos_sdk.errors import OperationError
 from kairos_testing.engines import PLAN, FakeEngine
 from kairos_testing.jobs import FakeJobHost
 from tests.virtual_clock import virtual_clock
@@ -116,7 +116,7 @@ async def test_a_restart_of_only_the_agent_does_not_count_as_a_reboot(node: Fake
 
 
 async def test_a_machine_that_lost_its_restart_state_file_fails_instead_of_rebooting_again(node: FakeMachine) -> None:
-    with pytest.raises(FleetError, match="missing or damaged"):
+    with pytest.raises(OperationError, match="missing or damaged"):
         await node.action.apply(order_for("machine"))
     assert node.restarts == 0
 
@@ -129,7 +129,7 @@ async def test_a_restart_fails_if_it_makes_kubernetes_reject_its_arguments(node:
         await node.action.apply(order)
     await node.action.apply(order)
     node.host.arguments_error = "invalid value"
-    with pytest.raises(FleetError, match="did not start with its new arguments: invalid value"):
+    with pytest.raises(OperationError, match="did not start with its new arguments: invalid value"):
         await node.action.apply(order)
 
 
@@ -143,6 +143,6 @@ async def test_a_reboot_waits_for_a_pod_network_only_if_the_node_had_one(node: F
         with pytest.raises(AgentEnded):
             await node.action.apply(order)
         status = replace(status, lacks_pod_network=True)
-        outcome = pytest.raises(FleetError, match="pod network has not come back") if had_one else nullcontext()
+        outcome = pytest.raises(OperationError, match="pod network has not come back") if had_one else nullcontext()
         with virtual_clock(), outcome:
             await node.action.apply(order)

@@ -8,13 +8,13 @@ from dataclasses import asdict
 import pytest
 from kairos_fleet.cli.offsite_restore import cluster_file
 from kairos_fleet.cli.outside_listing import list_outside
-from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.cluster_file import seal_cluster_file, split_cluster_file
 from kairos_fleet.offsite.copy import KIND, Entry
 from kairos_fleet.recovery import outside
 
 from kairos_core import Identity
 from kairos_core.interfaces.extension import ClusterFileRequest
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, write_index
 from kairos_sdk.offsite.store import Store
@@ -58,9 +58,9 @@ def test_a_cluster_is_found_and_listed_by_its_name(nas, capsys):
     asyncio.run(write_copies(nas, "north", "south"))
     assert NORTH in fetch(nas, preferred="north")
     assert SOUTH in fetch(nas, preferred="north", name="south")
-    with pytest.raises(FleetError, match=r"several clusters: north, south\. Choose one with --name"):
+    with pytest.raises(OperationError, match=r"several clusters: north, south\. Choose one with --name"):
         fetch(nas, preferred="drill")
-    with pytest.raises(FleetError, match="one of these: north, south"):
+    with pytest.raises(OperationError, match="one of these: north, south"):
         fetch(nas, name="east")
     list_outside(Destination(url=str(nas)), as_json=False)
     assert f"Cluster: north, with machines at {NORTH}\n" in capsys.readouterr().out
@@ -68,7 +68,7 @@ def test_a_cluster_is_found_and_listed_by_its_name(nas, capsys):
 
 def test_the_user_chooses_among_clusters_with_one_name(nas):
     asyncio.run(write_copies(nas, "kairos", "kairos"))
-    with pytest.raises(FleetError, match="Give --from one of these") as refusal:
+    with pytest.raises(OperationError, match="Give --from one of these") as refusal:
         fetch(nas, preferred="north")
     advised = re.search(rf"(\S+): kairos, with machines at {NORTH}", str(refusal.value))[1]
     assert NORTH in fetch(advised, preferred="north")
@@ -77,6 +77,6 @@ def test_the_user_chooses_among_clusters_with_one_name(nas):
 def test_a_damaged_file_neither_selects_nor_blocks_the_other_cluster(nas):
     asyncio.run(write_copies(nas, "north", "south"))
     (nas / cluster_directory("a" * 8) / "file.age").write_bytes(b"damaged")
-    with pytest.raises(FleetError, match="no valid file"):
+    with pytest.raises(OperationError, match="no valid file"):
         fetch(nas, preferred="north")
     assert SOUTH in fetch(nas, preferred="south")

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_fleet.client.supported_versions import refuse_old_members
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 
 from kairos_core import Identity
+from kairos_sdk.errors import OperationError
 
 
 def cluster_of(engine, master, offline):
@@ -20,7 +20,7 @@ def cluster_of(engine, master, offline):
 
 
 def test_an_offline_worker_with_a_k3s_before_1_31_stops_the_upgrade_until_it_has_followed():
-    with pytest.raises(FleetError, match=r"nothing was changed.*two: Kairos supports k3s from 1\.31.*node remove"):
+    with pytest.raises(OperationError, match=r"nothing was changed.*two: Kairos supports k3s from 1\.31.*node remove"):
         refuse_old_members(cluster_of("k3s", "v1.31.0+k3s1", "v1.30.14+k3s2"))
     refuse_old_members(cluster_of("k3s", "v1.31.0+k3s1", "v1.31.0+k3s1"))
 

@@ -9,13 +9,13 @@ from kairos_fleet import first_start, trial_action
 from kairos_fleet.apply.action import ApplySettings
 from kairos_fleet.apply.first_settings import FirstSettings
 from kairos_fleet.definition.record import Definition
-from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
 from kairos_fleet.rollout.state import Step
 
 from kairos_app.install.trial import Trial
 from kairos_core import EngineState, EngineStatus, Member
 from kairos_core.host.files import APPLIED_SETTINGS
+from kairos_sdk.errors import OperationError
 
 
 def settings_action(host, kind=ApplySettings):
@@ -40,7 +40,7 @@ async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path,
     action = settings_action(host)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [peer], "witnesses": {}, "was_ready": False})
-    with pytest.raises(FleetError, match=r"not healthy in time .* Last problem: it lost its peers"):
+    with pytest.raises(OperationError, match=r"not healthy in time .* Last problem: it lost its peers"):
         await action.apply(SimpleNamespace(id="a", attempt=1))
 
 
@@ -52,7 +52,7 @@ async def test_a_change_is_not_confirmed_while_kubernetes_runs_with_its_previous
     action = settings_action(host)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [], "witnesses": {}, "was_ready": False, "arguments_error": ""})
-    with pytest.raises(FleetError, match="did not start with its new arguments: unknown flag"):
+    with pytest.raises(OperationError, match="did not start with its new arguments: unknown flag"):
         await action.apply(SimpleNamespace(id="a", attempt=1))
     assert trial.step == "pending"
 
@@ -65,7 +65,7 @@ async def test_settings_are_not_confirmed_if_the_api_server_then_has_other_data(
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     monkeypatch.setattr("kairos_fleet.apply.action.served_uid", lambda _: asyncio.sleep(0, "empty"))
     trial.begin([], {"order": "a/1", "peers": [], "witnesses": {}, "was_ready": True})
-    with pytest.raises(FleetError, match="has the data of another cluster"):
+    with pytest.raises(OperationError, match="has the data of another cluster"):
         await action.apply(SimpleNamespace(id="a", attempt=1))
     assert trial.step == "pending"
 
@@ -97,7 +97,7 @@ async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_tu
     monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
     monkeypatch.setattr(trial_action, "restart_agent", lambda: None)
     monkeypatch.setattr(trial_action, "LONGEST_WAIT", 0)
-    with pytest.raises(FleetError, match="did not restart"):
+    with pytest.raises(OperationError, match="did not restart"):
         await action.apply(SimpleNamespace(id="a", attempt=1, target={}, source=""))
     assert (tmp_path / APPLIED_SETTINGS).read_bytes() == b"for the new role"
 
@@ -118,7 +118,7 @@ async def test_settings_are_applied_again_if_the_role_changes_during_their_trial
     monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
     monkeypatch.setattr(trial_action, "restart_agent", lambda: None)
     monkeypatch.setattr(trial_action, "LONGEST_WAIT", 0)
-    with pytest.raises(FleetError, match="did not restart"):
+    with pytest.raises(OperationError, match="did not restart"):
         await action.apply(order)
     assert (tmp_path / APPLIED_SETTINGS).read_bytes() == b"for the new role"
     assert list(action._prepared.parent.iterdir()) == [action._prepared]

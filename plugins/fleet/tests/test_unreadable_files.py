@@ -5,11 +5,11 @@ import os
 import pytest
 from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
-from kairos_fleet.errors import FleetError
 from kairos_fleet.staging import Staging
 from kairos_fleet.storage import BlobStore
 
 from kairos_core import ClusterInfo, PeerId
+from kairos_sdk.errors import OperationError
 
 
 def test_a_backup_with_unreadable_metadata_stays(tmp_path):
@@ -57,6 +57,6 @@ async def test_a_snapshot_with_an_unreadable_description_stays(tmp_path):
     data = staging.directory("ordered")
     data.mkdir()
     data.with_name("snapshot.json").mkdir()
-    with pytest.raises(FleetError, match="cannot read"):
+    with pytest.raises(OperationError, match="cannot read"):
         await staging.load()
     assert data.exists()

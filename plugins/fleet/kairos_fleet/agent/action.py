@@ -16,11 +16,11 @@ from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_core.version import version_numbers
 from kairos_fleet.agent.archive import Archive, archive_for
 from kairos_fleet.agent.unpacking import new_work, unpack
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.trial_action import VALIDATION_TIMEOUT, TrialAction, on_disk
 from kairos_sdk.blobs.store import spare_space
+from kairos_sdk.errors import OperationError
 from kairos_sdk.service.supervisor import complete_program
 from kairos_sdk.text import format_size
 
@@ -44,7 +44,7 @@ class UpgradeAgent(TrialAction):
 
     async def prepare(self, order: Order) -> Need:
         if self._method in ADVICE:
-            raise FleetError(f"its agent {ADVICE[self._method]}")
+            raise OperationError(f"its agent {ADVICE[self._method]}")
         if "leave" in order.target:
             if self._build not in order.target["leave"]:
                 return Need.NOTHING
@@ -52,7 +52,7 @@ class UpgradeAgent(TrialAction):
             return Need.TURN
         archive = archive_for(order.target, platform.machine())
         if archive is None:
-            raise FleetError(f"the upgrade has no archive for the machine's architecture, {platform.machine()}")
+            raise OperationError(f"the upgrade has no archive for the machine's architecture, {platform.machine()}")
         if archive.build == self._build or version_numbers(archive.build) < version_numbers(self._build):
             return Need.NOTHING
         await self._unpack(order, archive)
@@ -77,7 +77,7 @@ class UpgradeAgent(TrialAction):
                 return
             tree = versions.home / archive.build if archive else versions.target("previous")
             if tree is None or not tree.is_dir():
-                raise FleetError(f"the prepared Kairos version is no longer in the directory {versions.home}")
+                raise OperationError(f"the prepared Kairos version is no longer in the directory {versions.home}")
             versions.switch(tree)
 
     def clean_up(self) -> None:
@@ -86,11 +86,14 @@ class UpgradeAgent(TrialAction):
             versions.prune()
 
     async def _check_previous_version(self) -> None:
-        """Raise FleetError unless it exists and accepts the settings. Its agent would not start with a newer one."""
+        """Raise OperationError unless it exists and accepts the settings.
+
+        Its agent would not start with a newer one.
+        """
         versions = AgentVersions()
         previous = versions.target("previous")
         if previous is None:
-            raise FleetError(f"the directory {versions.home} has no previous version of Kairos")
+            raise OperationError(f"the directory {versions.home} has no previous version of Kairos")
         files = list(self._host.config_paths)
         applied = self._host.state_directory / APPLIED_SETTINGS
         if await on_disk(applied.exists):
@@ -99,7 +102,7 @@ class UpgradeAgent(TrialAction):
         code, _, errors = await complete_program(*command, timeout=VALIDATION_TIMEOUT)
         if code:
             reason = errors.strip().removeprefix("Error: ").partition("\n")[0].rstrip(".?")
-            raise FleetError(
+            raise OperationError(
                 f"Kairos {previous.name} refuses the machine's settings ({reason}). "
                 "Remove that setting from its file, or with: kairos apply --unset KEY"
             )
@@ -117,4 +120,4 @@ class UpgradeAgent(TrialAction):
 
     async def _require_room(self, directory: Path, size: int) -> None:
         if (missing := size - await on_disk(spare_space, directory, self._fleet.host.engine)) > 0:
-            raise FleetError(f"the disk of {directory} is almost full. Free {format_size(missing)}")
+            raise OperationError(f"the disk of {directory} is almost full. Free {format_size(missing)}")

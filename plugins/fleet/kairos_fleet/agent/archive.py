@@ -13,9 +13,9 @@ from typing import Any
 from kairos_app.install.bundled_plugins import distribution_name, third_party_versions
 from kairos_app.install.tarball import entries
 from kairos_core.registry.loader import GROUP
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.checksums import parse_checksums
 
 KIND = "agent"
@@ -57,15 +57,17 @@ def archive_for(target: Mapping[str, Any], arch: str) -> Archive | None:
 
 
 def read_archive(path: Path, checksums: Collection[str]) -> Archive:
-    """Verify a release archive against the given checksums, or else the SHA256SUMS beside it. Raises FleetError."""
+    """Verify a release archive against the given checksums, or else the SHA256SUMS beside it. Raises OperationError."""
     with disk_errors(f"read {path}"):
         digest = file_digest(path)
         size = path.stat().st_size
         expected = [each.lower() for each in checksums] or _listed_checksums(path)
     if not expected:
-        raise FleetError(f"cannot verify {path}: no SHA256SUMS beside it lists it. Copy that file, or use --sha256")
+        raise OperationError(f"cannot verify {path}: no SHA256SUMS beside it lists it. Copy that file, or use --sha256")
     if digest not in expected:
-        raise FleetError(f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again")
+        raise OperationError(
+            f"{path} is damaged: its SHA-256 is {digest}, expected {' or '.join(expected)}. Get it again"
+        )
     heads = dict.fromkeys(("kairos/BUILD", "kairos/libexec/python"), b"")
     unpacked = 0
     plugins = set()
@@ -82,7 +84,7 @@ def read_archive(path: Path, checksums: Collection[str]) -> Archive:
     build = heads["kairos/BUILD"].decode(errors="replace").strip()
     arch = _MACHINES.get(int.from_bytes(heads["kairos/libexec/python"][18:20], "little"))
     if arch is None or not _BUILD.fullmatch(build):
-        raise FleetError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
+        raise OperationError(f"{path} is not an archive of Kairos. Expected a file kairos-VERSION-linux-ARCH.tar.gz")
     return Archive(
         blob=Blob(digest, size),
         arch=arch,

@@ -14,9 +14,9 @@ from kairos_app.install.added_plugins import find_plugins
 from kairos_app.install.bundled_plugins import OFFICIAL, agreed_plugins, is_older
 from kairos_app.install.tarball import write_copy
 from kairos_fleet.agent.archive import Archive
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,20 +27,22 @@ class PluginChanges:
     dropped: frozenset[str] = frozenset()
 
     def check(self, archive: Archive) -> None:
-        """Raise FleetError unless the changes are possible with this archive."""
+        """Raise OperationError unless the changes are possible with this archive."""
         if both := self.added & self.dropped:
-            raise FleetError(f"both --with-plugin and --without-plugin name {min(both)}. Remove one of them")
+            raise OperationError(f"both --with-plugin and --without-plugin name {min(both)}. Remove one of them")
         if missing := self.added - archive.plugins:
-            raise FleetError(f"the archive {archive.build} lacks the plugin {min(missing)}. Use an archive that has it")
+            raise OperationError(
+                f"the archive {archive.build} lacks the plugin {min(missing)}. Use an archive that has it"
+            )
 
     def refuse_downgrade(self, archive: Archive, masters: Collection[Mapping[str, Any]]) -> None:
-        """Raise FleetError if a master would get an older version of a plugin that the user has not named."""
+        """Raise OperationError if a master would get an older version of a plugin that the user has not named."""
         for name in sorted(archive.plugin_versions.keys() - self.added - self.dropped):
             offered = archive.plugin_versions[name]
             for inventory in masters:
                 running = inventory.get("plugin_versions", {}).get(name, "")
                 if is_older(offered, running):
-                    raise FleetError(
+                    raise OperationError(
                         f"nothing was changed, because {inventory['name']} has the plugin {name} {running}, and would "
                         f"get {offered}. Upgrade the plugin on this computer, or in the archive. "
                         f"To downgrade it, add: --with-plugin {name}"

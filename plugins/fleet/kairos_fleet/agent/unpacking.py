@@ -9,7 +9,7 @@ from subprocess import DEVNULL, PIPE
 
 from kairos_app.install.upgrades import AgentVersions
 from kairos_core import KairosError
-from kairos_fleet.errors import FleetError, disk_errors
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.heavy_work import HeavyWork
 
 MEMORY = 100_000_000
@@ -25,7 +25,7 @@ def new_work() -> HeavyWork:
 
 
 async def unpack(archive: Path, build: str, work: HeavyWork | None = None) -> None:
-    """Run `AgentVersions.unpack`. No process outlives this call, also if it is cancelled. Raises FleetError."""
+    """Run `AgentVersions.unpack`. No process outlives this call, also if it is cancelled. Raises OperationError."""
     command = (sys.executable, "-P", "-m", __name__, str(archive), build)
     work = work or new_work()
     with disk_errors("start Python"):
@@ -37,7 +37,7 @@ async def unpack(archive: Path, build: str, work: HeavyWork | None = None) -> No
     if child.returncode:
         work.raise_if_killed()  # the self-test is a process of its own
         reason = output.decode(errors="replace").strip()
-        raise FleetError(reason or f"the process that unpacks the archive exited with {child.returncode}")
+        raise OperationError(reason or f"the process that unpacks the archive exited with {child.returncode}")
 
 
 def _main(archive: str, build: str) -> None:

@@ -19,8 +19,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from kairos_core import Identity, PeerId
 from kairos_core.crypto.seal import seal_for, unseal
 from kairos_fleet.apply.layers import Layer, Selector, decode_content, encode_content
-from kairos_fleet.errors import FleetError
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 
 KIND = "settings"
 
@@ -42,11 +42,11 @@ class SealedLayer:
         return unseal(identity, b64decode(sealed), _CONTEXT) if sealed else None
 
     def open(self, key: bytes) -> Layer:
-        """Decrypt this layer of settings. Raises FleetError for a wrong key."""
+        """Decrypt this layer of settings. Raises OperationError for a wrong key."""
         try:
             return decode_content(self.selector, AESGCM(key).decrypt(_NONCE, b64decode(self.data), _CONTEXT))
         except (InvalidTag, ValueError):
-            raise FleetError("the key does not decrypt the applied settings") from None
+            raise OperationError("the key does not decrypt the applied settings") from None
 
 
 def seal_layers(layers: Sequence[Layer], recipients: Callable[[Selector], Iterable[PeerId]]) -> bytes:

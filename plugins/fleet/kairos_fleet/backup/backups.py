@@ -17,12 +17,12 @@ from kairos_core.model import FindingKind
 from kairos_fleet.backup.health import GRACE, Health
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import Listed, Record, request_to_sign
-from kairos_fleet.errors import FleetError
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message, ask, number
 from kairos_fleet.restore_requests import TOPIC as RESTORE_TOPIC
 from kairos_fleet.settings import BackupSettings
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import clean
 from kairos_sdk.transfers.retry import MAX_OUTAGE
 
@@ -98,7 +98,7 @@ class Backups:
         await self._master_duties().note_passed_test()
 
     async def request(self, after: int, signature: str = "") -> Record:
-        """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises FleetError."""
+        """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises OperationError."""
         seen = self.announcements
         me = self.host.me.peer
         seen.update()
@@ -111,7 +111,7 @@ class Backups:
             except KairosError as error:
                 problems.append(f"{self._names([peer])[0]}: {error}".removesuffix(_SEE_STATUS))
         reason = "; ".join(problems).rstrip(".") or "no master answers"
-        raise FleetError(f"cannot take a backup: {reason}{_SEE_STATUS}")
+        raise OperationError(f"cannot take a backup: {reason}{_SEE_STATUS}")
 
     async def listing(self) -> list[Listed]:
         """Ask the masters and the machines with copies for their backups. Return the valid ones, newest first."""
@@ -142,7 +142,7 @@ class Backups:
         return listed
 
     async def fetch(self, blob: Blob, sources: Iterable[PeerId] = (), *, max_outage: float = MAX_OUTAGE) -> Path:
-        """Return the path of a verified backup file, and download the file first if needed. Raises FleetError.
+        """Return the path of a verified backup file, and download the file first if needed. Raises OperationError.
 
         The file comes from the peers in `sources`, or from any machine that stores backups. A download that has begun
         waits `max_outage` seconds for a lost connection.
@@ -159,11 +159,11 @@ class Backups:
         for peer in peers:
             try:
                 if not self.announcements.is_reachable(peer):
-                    raise FleetError("the machine does not answer")
+                    raise OperationError("the machine does not answer")
                 if peer != self.host.me.peer:
                     await self.blobs.check_copy(record.blob, peer, max_outage=MAX_OUTAGE)
                 elif not await self.blobs.store.is_intact(record.blob):
-                    raise FleetError("the machine's copy of the backup is missing or does not match the hash")
+                    raise OperationError("the machine's copy of the backup is missing or does not match the hash")
                 problems.append("")
             except KairosError as error:
                 problems.append(str(error))
@@ -252,15 +252,15 @@ class Backups:
         seen = self.announcements
         seen.update()
         if not seen.is_master(stream.peer):
-            raise FleetError("the request was refused: only a master can store a backup on this machine")
+            raise OperationError("the request was refused: only a master can store a backup on this machine")
         if not self.settings.hold:
-            raise FleetError("the machine stores no backups, because its p2p.backup.hold is false")
+            raise OperationError("the machine stores no backups, because its p2p.backup.hold is false")
         record = seen.valid(request.get("record"))
         if record is None or record.master != stream.peer:
-            raise FleetError("the metadata of the backup is not valid")
+            raise OperationError("the metadata of the backup is not valid")
         try:
             self.catalogue.make_room(record)
-        except FleetError as error:
+        except OperationError as error:
             if self._refused is None or record.rank > self._refused[0].rank:
                 logger.warning("cannot hold a copy of the backup %s: %s", record.id, error)
                 self._refused = record, str(error)
@@ -282,7 +282,7 @@ class Backups:
             with suppress(ValueError, TypeError):
                 signature = bytes.fromhex(request.get("signature", ""))
             if not is_signed_by(operator, request_to_sign(self.holdings.scope, after), signature):
-                raise FleetError(
+                raise OperationError(
                     "the request needs the operator key. Run the command on the machine that has that key, or on a "
                     "master"
                 )

@@ -18,10 +18,10 @@ from kairos_core import PeerId, ProtocolError
 from kairos_core.host.damaged_files import is_json, set_aside
 from kairos_fleet.backup.policy import retained, without_readable
 from kairos_fleet.backup.record import Record
-from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import spare_space
+from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
@@ -54,7 +54,7 @@ class Catalogue:
         return [record for record in self.records() if self._store.has(record.blob)]
 
     async def add(self, record: Record) -> None:
-        """Save or update a backup's metadata, then delete the backups that have expired. Raises FleetError."""
+        """Save or update a backup's metadata, then delete the backups that have expired. Raises OperationError."""
         async with self._lock:
             if self._records.get(record.blob.digest) == record:
                 return
@@ -73,7 +73,7 @@ class Catalogue:
         return stored <= {each.blob for each in kept}
 
     def make_room(self, record: Record) -> None:
-        """Delete older backups to free disk space for a new one. The newest local backup stays. Raises FleetError.
+        """Delete older backups to free disk space for a new one. The newest local backup stays. Raises OperationError.
 
         Nothing is deleted unless the new backup then fits.
         """

@@ -12,9 +12,9 @@ from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
 from kairos_fleet.definition.backups import BackupDefinition
-from kairos_fleet.errors import FleetError
 from kairos_fleet.storage import Blobs
 from kairos_sdk.backup_keys import token_key
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.entries import publish_entry
 
@@ -43,7 +43,7 @@ class Holdings:
         """The cluster's definition, which every backup contains."""
 
     async def save(self, record: Record) -> None:
-        """Save a backup's metadata, and announce this machine's newest backup in the ledger. Raises FleetError."""
+        """Save a backup's metadata, and announce this machine's newest backup in the ledger. Raises OperationError."""
         await self.catalogue.add(record)
         self.announce()
 
@@ -70,6 +70,6 @@ class Holdings:
             for peer, record in list(seen.newest.items()) if self.catalogue else ():
                 if peer == record.master != me and seen.is_master(peer) and record.holders:
                     await self.catalogue.add(record)
-        except FleetError as error:  # a full disk must not stop this machine from serving its backups
+        except OperationError as error:  # a full disk must not stop this machine from serving its backups
             logger.warning("%s", error)
         self.announce()

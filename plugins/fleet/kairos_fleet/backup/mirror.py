@@ -12,8 +12,7 @@ from kairos_core import Finding, JobHost, KairosError, Severity
 from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
-from kairos_fleet.errors import FleetError
-from kairos_sdk.errors import OutageError
+from kairos_sdk.errors import OperationError, OutageError
 from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.service.supervisor import complete_program
@@ -97,7 +96,7 @@ async def _copy(backups: Backups, record: Record) -> None:
     command = (sys.executable, "-P", "-m", "kairos_fleet.backup.mirror_directory", *arguments)
     code, _, errors = await complete_program(*command, timeout=TIMEOUT)
     if code:
-        raise FleetError(errors.strip().rpartition("\n")[2] or f"the copy has ended with the code {code}")
+        raise OperationError(errors.strip().rpartition("\n")[2] or f"the copy has ended with the code {code}")
 
 
 def _report(host: JobHost, error: str) -> None:

@@ -20,13 +20,13 @@ from kairos_core import KairosError, ProtocolError
 from kairos_core.system.files import committing
 from kairos_fleet.backup.policy import retained
 from kairos_fleet.backup.record import Record
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest, make_directory, private, write_file
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.directory import require_mounted
 
 
 def store(mirror: Path, record: Record, source: Path, owner: str = "") -> None:
-    """Copy a backup, and then delete those that have expired. Other files are left alone. Raises FleetError."""
+    """Copy a backup, and then delete those that have expired. Other files are left alone. Raises OperationError."""
     with disk_errors(f"write to {mirror}"):
         require_mounted(mirror)
         directory = mirror / f"kairos-{owner or record.scope}"
@@ -55,7 +55,7 @@ def _copy(source: Path, file: Path, digest: str) -> None:
         with source.open("rb") as original, open(draft, "wb", opener=private) as copy:
             shutil.copyfileobj(original, copy)
         if file_digest(draft) != digest:
-            raise FleetError(f"the copy in {file.parent} does not match its hash. Check that disk")
+            raise OperationError(f"the copy in {file.parent} does not match its hash. Check that disk")
 
 
 def _records(directory: Path) -> Iterator[tuple[Path, Record]]:

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import PeerId, Snapshot
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.text import clean
 
@@ -19,9 +19,9 @@ from kairos_sdk.text import clean
 async def pack(
     directory: Path, snapshot: Snapshot, time: int, recipient: PeerId, path: Path, **more: object
 ) -> tuple[Blob, str]:
-    """Encrypt a snapshot into the file `path`, and verify it. Return its hash and decryption key. Raises FleetError.
+    """Encrypt a snapshot into the file `path`, and verify it. Return its hash and decryption key.
 
-    `more` is added to the manifest.
+    `more` is added to the manifest. Raises OperationError.
     """
     manifest = {"time": time, "snapshot": snapshot.to_json(), **more}
     result = await _run(path, directory, recipient=recipient.public_key.hex(), manifest=manifest)
@@ -53,8 +53,8 @@ async def _run(path: Path, directory: Path, **arguments: object) -> Mapping[str,
             output, errors = await process.communicate(json.dumps(request).encode())
     if process.returncode:
         reason = clean(errors.decode(errors="replace").strip().rpartition("\n")[2], 200) or "it was killed"
-        raise FleetError(f"the process that reads and writes backups exited with {process.returncode}: {reason}")
+        raise OperationError(f"the process that reads and writes backups exited with {process.returncode}: {reason}")
     result: Mapping[str, Any] = json.loads(output)
     if "error" in result:
-        raise FleetError(result["error"])
+        raise OperationError(result["error"])
     return result

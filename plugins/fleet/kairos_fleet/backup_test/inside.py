@@ -20,7 +20,7 @@ from typing import Any, NoReturn
 
 from kairos_fleet.backup_test import namespaces
 from kairos_fleet.backup_test.reading import read_everything, wait_for_server
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.trees import delete_tree
 
 _TAIL = 1 << 16
@@ -34,7 +34,7 @@ class Programs:
         self._services: dict[str, subprocess.Popen[bytes]] = {}
 
     def answer(self, request: dict[str, Any]) -> Any:
-        """Carry out a request to run a program, or to read the cluster. Raises FleetError, OSError."""
+        """Carry out a request to run a program, or to read the cluster. Raises OperationError, OSError."""
         if "kubeconfig" in request:
             get = wait_for_server(Path(request["kubeconfig"]), self.check)
             uid = get("/api/v1/namespaces/kube-system")["metadata"]["uid"]
@@ -51,7 +51,7 @@ class Programs:
         return _output(name)
 
     def check(self) -> None:
-        """Raise FleetError if a program has exited that should keep running."""
+        """Raise OperationError if a program has exited that should keep running."""
         for name, process in self._services.items():
             if process.poll() is not None:
                 raise _failure(name)
@@ -63,9 +63,11 @@ def _output(name: str) -> str:
         return file.read().decode(errors="replace")
 
 
-def _failure(name: str) -> FleetError:
+def _failure(name: str) -> OperationError:
     output = _output(name).strip()
-    return FleetError(f"{name} has failed: {(_ERROR.findall(output) or [output.rpartition(chr(10))[2]])[-1][-400:]}")
+    return OperationError(
+        f"{name} has failed: {(_ERROR.findall(output) or [output.rpartition(chr(10))[2]])[-1][-400:]}"
+    )
 
 
 def _send(answer: dict[str, Any]) -> None:
@@ -95,7 +97,7 @@ def _serve(scratch: Path) -> NoReturn:
                 answer = {"result": ""}
             else:
                 answer = {"result": programs.answer(request)}
-        except (FleetError, OSError, ValueError, LookupError, http.client.HTTPException) as error:
+        except (OperationError, OSError, ValueError, LookupError, http.client.HTTPException) as error:
             answer = {"error": str(error)}
         _send(answer)
 

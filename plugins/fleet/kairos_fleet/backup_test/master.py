@@ -15,12 +15,12 @@ from kairos_fleet.backup_test.sandbox import NamespaceSandbox
 from kairos_fleet.definition.master_settings import Table
 from kairos_fleet.definition.named_files import SOCKET, NamedFile, is_of_the_system, put_back
 from kairos_fleet.definition.restoring import read_backup
-from kairos_fleet.errors import FleetError
 from kairos_fleet.fleet import Fleet
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.datastore.compatibility import check_restorable
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.heavy_work import HeavyWork
 from kairos_sdk.host.memory_usage import available_memory
 from kairos_sdk.text import clean, format_size
@@ -51,18 +51,20 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path, *
     scratch = directory.parent
     test, upgrader = (host.engine.backup_test(), host.engine.upgrader()) if host.engine else (None, None)
     if host.cluster is None or host.me.peer not in host.cluster.masters or host.engine_state is not EngineState.READY:
-        raise FleetError("it is not a master that is ready. See: kairos status")
+        raise OperationError("it is not a master that is ready. See: kairos status")
     if has_no_objects:
         return await _check_files(fleet, file, key, directory)
     if test is None:
-        raise FleetError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
+        raise OperationError("its Kubernetes engine cannot test backups. Check the files instead: kairos backup verify")
     work = HeavyWork("the test", MEMORY, "the master")
     fleet.blobs.heavy_work.add(work)
     async with work.reserve():
         require_resources(scratch, 0, host.engine)
         snapshot = await unpack(file, key, directory, room=max(0, spare_space(scratch, host.engine) - DISK))
         if snapshot.is_external:  # there is nothing that a test could start
-            raise FleetError("the objects are in an external database. To check the rest, run: kairos backup verify")
+            raise OperationError(
+                "the objects are in an external database. To check the rest, run: kairos backup verify"
+            )
         size = sum(path.stat().st_size for path in directory.iterdir())  # noqa: ASYNC240
         require_resources(scratch, size, host.engine)
         if upgrader is not None:
@@ -71,11 +73,11 @@ async def run_backup_test(fleet: Fleet, file: Path, key: str, directory: Path, *
             async with asyncio.timeout(LONGEST):
                 result = await _restore_and_read(fleet, test, directory, snapshot, work)
         except TimeoutError:
-            raise FleetError(f"the test did not finish within {LONGEST / 60:.0f} minutes") from None
+            raise OperationError(f"the test did not finish within {LONGEST / 60:.0f} minutes") from None
         except ValueError as error:
-            raise FleetError(str(error)) from None
+            raise OperationError(str(error)) from None
     if result["uid"] != snapshot.cluster_uid:
-        raise FleetError("the API server has started with an empty cluster, not with the backup's data")
+        raise OperationError("the API server has started with an empty cluster, not with the backup's data")
     if fleet.definitions.current().uid in ("", snapshot.cluster_uid):
         await fleet.backups.note_passed_test()
     counts = result["counts"]
@@ -94,23 +96,23 @@ async def _check_files(fleet: Fleet, file: Path, key: str, directory: Path) -> s
 
 
 def require_resources(scratch: Path, size: int, engine: Engine | None = None) -> None:
-    """Raise FleetError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
+    """Raise OperationError unless a test of `size` unpacked bytes leaves the running cluster its memory and disk."""
     needed = MEMORY + size
     available = available_memory()
     if available is not None and available < needed:
-        raise FleetError(
+        raise OperationError(
             f"the test was not started: it needs {format_size(needed)} of memory, and {format_size(available)} are "
             "available. Free some memory, or use another master with --on"
         )
     if (missing := DISK + (COPIES - 1) * size - spare_space(scratch, engine)) > 0:
-        raise FleetError(f"the test was not started: it needs {format_size(missing)} more on the disk of {scratch}")
+        raise OperationError(f"the test was not started: it needs {format_size(missing)} more on the disk of {scratch}")
 
 
 def _require_version(snapshot: Snapshot, engine: str, installed: str | None) -> None:
     try:
         check_restorable(snapshot, engine, installed)
     except EngineError:
-        raise FleetError(
+        raise OperationError(
             f"the test was not started: the master's {engine} {installed} cannot read a backup of {snapshot.engine} "
             f"{snapshot.version}. Test a new backup: kairos backup create"
         ) from None
@@ -122,7 +124,7 @@ async def _restore_and_read(
     masters = fleet.definitions.observer.master_settings
     backup = await asyncio.to_thread(read_backup, directory)
     if sockets := [path for path, reason in backup.omitted.items() if reason == SOCKET]:
-        raise FleetError(f"the test was not started: its API server could not reach the socket {sockets[0]}")
+        raise OperationError(f"the test was not started: its API server could not reach the socket {sockets[0]}")
     table = await asyncio.to_thread(masters.effective) if backup.master_settings is None else backup.master_settings
     sandbox = NamespaceSandbox(directory.parent, work)
     try:
@@ -145,7 +147,7 @@ def _provide_files(sandbox: NamespaceSandbox, table: Table, files: Sequence[Name
                 sandbox.path(path).parent.mkdir(parents=True, exist_ok=True)
                 sandbox.path(path).write_bytes(Path(path).read_bytes())
         elif not sandbox.path(path).exists():
-            raise FleetError(
+            raise OperationError(
                 f"the backup lacks {path}, which the setting {name} names. Make sure that the master has this file, "
                 "then run: kairos backup create"
             )

@@ -17,7 +17,7 @@ from urllib.parse import urlencode, urlsplit
 
 from kairos_core.model import READY_TIMEOUT
 from kairos_core.yaml.parsers import load_yaml
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 START = READY_TIMEOUT
 """Seconds for the API server to become ready."""
@@ -38,7 +38,7 @@ _UNDECRYPTABLE = re.compile(r"transform|decrypt|corrupt")
 _UNAVAILABLE = 503
 
 
-class Refusal(FleetError):
+class Refusal(OperationError):
     """The API server has answered with an error."""
 
     def __init__(self, status: int, text: str) -> None:
@@ -49,7 +49,7 @@ class Refusal(FleetError):
 
 
 def wait_for_server(kubeconfig: Path, check: Callable[[], None]) -> Get:
-    """Return a client once the API server is ready. `check` raises if a program has exited. Raises FleetError."""
+    """Return a client once the API server is ready. `check` raises if a program has exited. Raises OperationError."""
     deadline = time.monotonic() + START
     problem = ""
     while time.monotonic() < deadline:
@@ -66,11 +66,14 @@ def wait_for_server(kubeconfig: Path, check: Callable[[], None]) -> Get:
             time.sleep(POLL)
         else:
             return get
-    raise FleetError(f"its API server is not ready after {START / 60:.0f} minutes: {problem}")
+    raise OperationError(f"its API server is not ready after {START / 60:.0f} minutes: {problem}")
 
 
 def read_everything(get: Get) -> dict[str, Any]:
-    """Return the `counts` of objects by resource, and what is `skipped` because it needs a pod. Raises FleetError."""
+    """Return the `counts` of objects by resource, and what is `skipped` because it needs a pod.
+
+    Raises OperationError.
+    """
     counts: dict[str, int] = {}
     skipped: set[str] = set()
     for group, base in _versions(get):
@@ -89,7 +92,7 @@ def read_everything(get: Get) -> dict[str, Any]:
                 counts[name] = _count(get, f"{base}/{resource['name']}")
             except Refusal as error:
                 if "conversion webhook" not in str(error):
-                    raise FleetError(f"its API server cannot read the {name}: {error}") from None
+                    raise OperationError(f"its API server cannot read the {name}: {error}") from None
                 skipped.add(name)
     return {"counts": counts, "skipped": sorted(skipped - counts.keys())}
 
@@ -117,7 +120,7 @@ def _check_secrets(get: Get) -> None:
         _count(get, "/api/v1/secrets")
     except Refusal as error:
         if _UNDECRYPTABLE.search(str(error)):
-            raise FleetError(f"its API server cannot decrypt the Secrets: {error}") from None
+            raise OperationError(f"its API server cannot decrypt the Secrets: {error}") from None
 
 
 def _client(kubeconfig: Path) -> Get:

@@ -15,12 +15,12 @@ from kairos_core import Certificates, EngineState, Finding, JobHost, KairosError
 from kairos_core.model import READY_TIMEOUT, FindingKind
 from kairos_fleet.certificates import renewal_window
 from kairos_fleet.certificates.renewal_window import DAY, expiry_of
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.inventory.certificate_expiry import Expiry
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.turns.local_turns import LocalTurns
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
@@ -165,7 +165,7 @@ class Renewal:
         if await self._is_due(certificates):
             leaves = (each for each in await certificates.read() if not each.is_authority)
             first = min(leaves, key=lambda each: each.not_after)
-            raise FleetError(f"the engine did not replace {first.name}. If you issued it yourself, issue a new one")
+            raise OperationError(f"the engine did not replace {first.name}. If you issued it yourself, issue a new one")
         logger.info("the certificates of Kubernetes are renewed")
         self._error = ""
         self._retry_at = 0.0

@@ -36,9 +36,9 @@ from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drain
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.record import KUBERNETES, Definition
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.rollout.summary import Status
+from kairos_sdk.errors import OperationError
 from kairos_sdk.findings import read_details
 
 SHOWN = 8
@@ -152,7 +152,7 @@ def _roll_out(
 def _require_applied(names: Sequence[str], layers: Sequence[Layer]) -> None:
     for name in names:
         if not any(is_below(key, [name]) for layer in layers for key in layer.values):
-            raise FleetError(
+            raise OperationError(
                 f"{name!a} has not been set by kairos apply. To list the applied settings, run: kairos apply"
             )
 
@@ -230,24 +230,26 @@ def _read(file: Path, machines: Sequence[Machine], *, allow_missing_plugins: boo
     for warning in warnings:
         click.echo(f"Warning: {printable(warning)}", err=True)
     if len(own) == len(values):
-        raise FleetError(f"{file} has no setting that kairos apply can change. To remove a setting, use --unset")
+        raise OperationError(f"{file} has no setting that kairos apply can change. To remove a setting, use --unset")
     return {key: value for key, value in values.items() if key not in own}
 
 
 def _check_plugins(file: Path, engine: str, *, allow_missing_plugins: bool) -> list[str]:
-    """Raise FleetError for a choice of plugins that the machines cannot try. Return the warnings about it."""
+    """Raise OperationError for a choice of plugins that the machines cannot try. Return the warnings about it."""
     problems = check_partial_plugins(file, engine=engine)
     if ("engine", engine) in problems.turned_off:  # like a change of p2p.plugins.engine, this can delete data
-        raise FleetError(f"nothing was changed, because only a machine's own files can turn off its engine, {engine}")
+        raise OperationError(
+            f"nothing was changed, because only a machine's own files can turn off its engine, {engine}"
+        )
     if ("job", "fleet") in problems.turned_off:
-        raise FleetError(
+        raise OperationError(
             "nothing was changed, because the job fleet applies the settings. Turn it off in each machine's own files"
         )
     if problems.errors:
-        raise FleetError("\n".join(problems.errors))
+        raise OperationError("\n".join(problems.errors))
     if problems.misspelt and not allow_missing_plugins:  # each machine checks the other missing names itself
         advice = "If the machines have plugins that this computer lacks, add --allow-missing-plugins"
-        raise FleetError("\n".join((*problems.missing, advice)))
+        raise OperationError("\n".join((*problems.missing, advice)))
     return [*problems.warnings, *problems.missing]
 
 
@@ -256,22 +258,22 @@ def _selector(client: RolloutClient, nodes: Sequence[str], role: str | None, sit
     known = sorted({each.site for each in machines if each.site})
     for site in sites:
         if site not in known:
-            raise FleetError(
+            raise OperationError(
                 f"no machine is at the site {site!a}. The sites are: {printable(', '.join(known)) or 'none'}"
             )
     peers = {str(client.find(name).peer) for name in nodes}
     selector = Selector(tuple(sorted(peers)), role or "", tuple(sorted(set(sites))))
     if not any(selects(selector, each) for each in machines):
-        raise FleetError("no machine matches this selection. See: kairos status")
+        raise OperationError("no machine matches this selection. See: kairos status")
     return selector
 
 
 def _layers(signer: Signer, target: Mapping[str, Any]) -> list[Layer]:
-    """Fetch and decrypt the settings that `kairos apply` has set. Raises FleetError."""
+    """Fetch and decrypt the settings that `kairos apply` has set. Raises OperationError."""
     try:
         return open_layers(signer, target)[0]
-    except FleetError as error:
-        raise FleetError(
+    except OperationError as error:
+        raise OperationError(
             f"cannot read the settings applied so far: {error}. To replace them all, "
             "and lose those that FILE lacks, run: kairos apply --reset [FILE]"
         ) from None

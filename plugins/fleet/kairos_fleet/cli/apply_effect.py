@@ -11,8 +11,8 @@ from kairos_fleet.apply.layers import Layer
 from kairos_fleet.client.settings import selects
 from kairos_fleet.definition.master_settings import shown_text
 from kairos_fleet.definition.record import Definition, may_be_same
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.errors import OperationError
 
 _ROLE_BLOCKS = {"k3s": ("k3s", "k3s-agent"), "k0s": ("k0s", "k0s-worker")}
 """By engine: the configuration block of masters, and that of workers."""
@@ -24,7 +24,7 @@ _OF_ONE_ROLE = ("args", "env", "replace_args", "replace_env")
 def check_effect(
     layer: Layer, definition: Definition, machines: Sequence[Machine], *, has_database: bool = False
 ) -> list[str]:
-    """Raise FleetError for a setting that cannot take effect. Return a warning for each that has no effect now.
+    """Raise OperationError for a setting that cannot take effect. Return a warning for each that has no effect now.
 
     `machines` are all machines of the cluster. With `has_database`, its data is in an external database.
     """
@@ -50,10 +50,10 @@ def check_effect(
         if setting.scope is SettingScope.REGISTRATION:
             warnings += _check_registration(setting, readers, is_for_later_machines=not layer.selector.peers)
         elif readers and len(readers) < sum(each.is_master for each in machines) and setting.role:
-            raise FleetError(f"nothing was changed, because all masters need the same {name}. Select them all")
+            raise OperationError(f"nothing was changed, because all masters need the same {name}. Select them all")
         elif setting.scope is SettingScope.CREATION and definition.shared is not None and not (is_same or may_change):
             how = f"with {current.shown}" if current else "without it"
-            raise FleetError(
+            raise OperationError(
                 f"nothing was changed, because {name} counts only when a cluster is created. This one was created "
                 f"{how}. Remove it from the file"
             )
@@ -86,7 +86,7 @@ def _check_registration(
         return []
     problem = f"{setting.name} counts only when a Node is created, so it has no effect on {names}"
     if not is_for_later_machines:
-        raise FleetError(f"nothing was changed, because {problem}. Change the Node with kubectl")
+        raise OperationError(f"nothing was changed, because {problem}. Change the Node with kubectl")
     return [f"{problem}. Machines that join later get it. Change the existing Nodes with kubectl"]
 
 

@@ -11,7 +11,7 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_fleet.apply.layers import Layer, is_below, stack
 from kairos_fleet.client.settings import FormerKeyError, open_layers
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import SECTION
 
 _PATH = tuple(SECTION.split("."))
@@ -29,16 +29,16 @@ def kept_by_reset(layers: Sequence[Layer]) -> list[Layer]:
 def layers_before_reset(signer: Signer, target: Mapping[str, Any], unset: Sequence[str]) -> list[Layer] | None:
     """Return the applied settings. If they cannot be read, say what a reset loses, and return None.
 
-    Raises FleetError if the outside copy would stop, although another attempt may be able to keep it.
+    Raises OperationError if the outside copy would stop, although another attempt may be able to keep it.
     """
     try:
         return open_layers(signer, target)[0]
-    except FleetError as error:
+    except OperationError as error:
         problem = f"cannot read the settings applied so far: {error}"
         is_final = isinstance(error, FormerKeyError) or is_below(_PATH, unset)
     destination = signer.client.get("backups")["offsite"].get("destination")
     if destination and not is_final:
-        raise FleetError(
+        raise OperationError(
             f"nothing was changed, because the outside copy would stop: {problem}. Try again when all machines are "
             f"online, or add: --unset {SECTION}"
         )

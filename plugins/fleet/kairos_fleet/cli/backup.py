@@ -21,9 +21,9 @@ from kairos_fleet.cli.backup_mirror import mirror
 from kairos_fleet.cli.backup_testing import backup_test
 from kairos_fleet.cli.outside_listing import list_outside
 from kairos_fleet.client.backups import BackupClient, BackupFile, MissingKeyError
-from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import absolute
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import format_age, format_size
 
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
@@ -143,7 +143,7 @@ def verify(backup: str | None, api: str | None, as_json: bool, timeout: float | 
         click.echo(_describe(decrypted))
     if bad:
         advice = "Take a new backup with: kairos backup create"
-        raise FleetError(f"{bad} of {len(results)} copies of the backup {record.id} failed the check. {advice}")
+        raise OperationError(f"{bad} of {len(results)} copies of the backup {record.id} failed the check. {advice}")
 
 
 def _decrypt(backups: BackupClient, record: Record) -> BackupFile | None:
@@ -171,7 +171,7 @@ def download(
     record = backups.find(backup).record
     path = output or Path(f"kairos-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(record.time))}-{record.id}.age")
     if path.exists() and not path.is_file():
-        raise FleetError(f"{path} is not a regular file. Give --output the name of a file")
+        raise OperationError(f"{path} is not a regular file. Give --output the name of a file")
     backups.download(record, path)
     _print_result(str(path), {"id": record.id, "file": str(path)}, as_json=as_json)
     if record.snapshot.is_external:

@@ -13,11 +13,11 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, say
 from kairos_app.cli.progress import timeout_option
-from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import number
 from kairos_fleet.recovery.choices import Cluster, Machine
 from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.session import Session, Source
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import clean
 
 _timeout_option = timeout_option(None, "How long to wait for other machines.  [default: no limit]")
@@ -64,12 +64,12 @@ def backup_test(
 
 def _choose_master(cluster: Cluster, node: str | None) -> Machine:
     if any(each.alive and each.progress.state == "working" for each in cluster.machines) or cluster.is_paused:
-        raise FleetError("a restore, a move or another test is in progress. Try again when it has ended")
+        raise OperationError("a restore, a move or another test is in progress. Try again when it has ended")
     for master in cluster.ready_masters:
         if node is None or cluster.find(node) == master:
             return master
     problem = f"{node} is not a master that is ready" if node else "no master is ready"
-    raise FleetError(f"cannot test a backup, because {problem}. See: kairos status")
+    raise OperationError(f"cannot test a backup, because {problem}. See: kairos status")
 
 
 def _parse_test_result(answer: str, master: Machine) -> dict[str, Any]:
@@ -81,4 +81,4 @@ def _parse_test_result(answer: str, master: Machine) -> dict[str, Any]:
             "skipped": [clean(name) for name in result["skipped"]],
         }
     except (ValueError, LookupError, TypeError, AttributeError):
-        raise FleetError(f"{master.name} has sent an invalid result of the test. Run the command again") from None
+        raise OperationError(f"{master.name} has sent an invalid result of the test. Run the command again") from None

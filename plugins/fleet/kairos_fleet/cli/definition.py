@@ -9,7 +9,7 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.definition.record import Definition
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 
 @click.command("definition")
@@ -20,7 +20,7 @@ def definition(api: str | None, as_json: bool) -> None:
     client = RolloutClient(ApiClient(api))
     found = Definition.from_json(client.definition)
     if found is None or not found.number:
-        raise FleetError(
+        raise OperationError(
             "the cluster has no definition until a master with a current agent is ready. See: kairos status"
         )
     if as_json:

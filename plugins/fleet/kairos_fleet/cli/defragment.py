@@ -13,10 +13,10 @@ from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
 from kairos_fleet.cli.remote_client import LONGEST_WAIT, RemoteClient
 from kairos_fleet.client.rollouts import RolloutClient
-from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.space import COMMAND, FULL, LOW, Space, read_space
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import format_size
 
 Step = Callable[[Machine, str], tuple[Space, Space] | None]
@@ -50,7 +50,7 @@ def defragment(api: str | None, timeout: float = LONGEST_WAIT) -> None:
         try:
             answer = remote.result(master, Query(subject=subject))
         except ControlError as error:
-            raise FleetError(f"cannot defragment etcd on {master.name}: {error}") from None
+            raise OperationError(f"cannot defragment etcd on {master.name}: {error}") from None
         before = read_space(answer.get("before"))
         after = read_space(answer.get("after"))
         return (before, after) if before and after else None
@@ -59,9 +59,9 @@ def defragment(api: str | None, timeout: float = LONGEST_WAIT) -> None:
 
 
 def repair(masters: Sequence[Machine], step: Step) -> None:
-    """Shrink the etcd of each online master, and then end the alarm if all of them have room. Raises FleetError."""
+    """Shrink the etcd of each online master, and then end the alarm if all of them have room. Raises OperationError."""
     if not any(each.is_alive for each in masters):
-        raise FleetError("no master is online. See: kairos status")
+        raise OperationError("no master is online. See: kairos status")
     shrunk: list[tuple[Machine, Space]] = []
     for master in masters:
         if not master.is_alive:
@@ -76,7 +76,7 @@ def repair(masters: Sequence[Machine], step: Step) -> None:
     master, fullest = max(shrunk, key=lambda each: each[1].share)
     advice = f"raise etcd's quota-backend-bytes on every master (see {COMMAND} --help)"
     if fullest.share >= FULL:
-        raise FleetError(f"the cluster's objects fill etcd on {master.name}. First {advice}, then run: {COMMAND}")
+        raise OperationError(f"the cluster's objects fill etcd on {master.name}. First {advice}, then run: {COMMAND}")
     for master, _ in shrunk:  # the first ends the alarm; the others then report that at once
         step(master, "etcd-disarm")
     click.echo("etcd accepts writes.")

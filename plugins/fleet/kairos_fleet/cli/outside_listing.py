@@ -12,11 +12,11 @@ from typing import Any
 import click
 
 from kairos_app.cli.output import format_columns, print_json, printable
-from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.copy import entries_of
 from kairos_fleet.recovery.cluster_files import describe_cluster, read_cluster_files
 from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import Copies, operator_keys, read_copies
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, cluster_directory, read_index
 from kairos_sdk.offsite.store import Store
@@ -87,7 +87,7 @@ def _volumes(index: Index) -> list[Row]:
             date = min(record.get("clock") or record["time"], 1 << 35)
             rows.append({"id": name, "time": date, "size": record["size"], "claim": record["claim"]})
     except (LookupError, TypeError, ValueError, AttributeError):
-        raise FleetError("this version cannot read the copy's list of volumes. Upgrade Kairos") from None
+        raise OperationError("this version cannot read the copy's list of volumes. Upgrade Kairos") from None
     return sorted(rows, key=lambda row: row["claim"])
 
 

@@ -23,10 +23,10 @@ from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Finding, Severity
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.client.rollouts import RolloutClient
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import private
 from kairos_fleet.remote.request import MAX_LINES, Query
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.errors import OperationError, disk_errors
 
 PARALLEL = 8
 """Machines that `kairos doctor --all` checks at the same time."""
@@ -61,7 +61,7 @@ def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> 
             for line in log if follow else list(log):  # the request would expire while a pager waits
                 click.echo(printable(line.expandtabs()))
     except ControlError as error:
-        raise FleetError(f"cannot read the log of {machine.name}: {error}") from None
+        raise OperationError(f"cannot read the log of {machine.name}: {error}") from None
 
 
 def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict[str, Findings]:
@@ -71,7 +71,7 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
     cluster = RolloutClient(client)
     machines = cluster.machines() if node is None else [cluster.find(node)]
     if not machines:
-        raise FleetError("this agent knows no machines yet. See: kairos status")
+        raise OperationError("this agent knows no machines yet. See: kairos status")
     counts = Counter(each.name for each in machines)
     found = {}
 
@@ -80,7 +80,7 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
             return remote.doctor(machine, with_bundle=bundle is not None)
         except ControlError as error:
             if node is not None:
-                raise FleetError(f"cannot check the machine {machine.name}: {error}") from None
+                raise OperationError(f"cannot check the machine {machine.name}: {error}") from None
             finding = Finding("remote", Severity.WRONG, f"not checked: {error}", code="not-checked")
             return [{**asdict(finding), "commands": []}], b""
 
@@ -105,7 +105,7 @@ def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict
 
 @contextmanager
 def _new_file(path: Path) -> Iterator[BinaryIO]:
-    """Create a file with mode 0600, and delete the file if writing fails. Raises FleetError if the file exists."""
+    """Create a file with mode 0600, and delete the file if writing fails. Raises OperationError if the file exists."""
     with disk_errors(f"write {path}"), open(path, "xb", opener=private) as file:
         try:
             yield file

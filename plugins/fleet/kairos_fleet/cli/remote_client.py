@@ -13,9 +13,9 @@ from typing import Any
 from kairos_app.api.client import ApiClient, waiting_for
 from kairos_core import ControlError, Identity, PeerId
 from kairos_core.cluster.machine_names import safe_name
-from kairos_fleet.errors import FleetError
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, MAX_SETTINGS, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.errors import OperationError
 from kairos_sdk.findings import read_details
 
 LONGEST_WAIT = 600.0
@@ -50,11 +50,11 @@ class RemoteClient:
                     else:
                         findings.append(_finding(item))
                 except (KeyError, TypeError, ValueError):
-                    raise FleetError("the remote machine's answer is not valid") from None
+                    raise OperationError("the remote machine's answer is not valid") from None
                 if len(findings) > MAX_FINDINGS or len(bundle) > MAX_BUNDLE * with_bundle:
-                    raise FleetError("the remote machine's answer is too large")
+                    raise OperationError("the remote machine's answer is too large")
         if not findings or (with_bundle and not bundle):
-            raise FleetError("the remote machine's answer is incomplete")
+            raise OperationError("the remote machine's answer is incomplete")
         return findings, bytes(bundle)
 
     def own_settings(self, machine: Machine) -> dict[str, Any]:
@@ -63,7 +63,7 @@ class RemoteClient:
             found = list(islice(items, MAX_SETTINGS + 1))
         is_valid = all(isinstance(each, list) and len(each) == 2 and isinstance(each[0], str) for each in found)
         if not is_valid or len(found) > MAX_SETTINGS:
-            raise FleetError("the remote machine's answer is not valid")
+            raise OperationError("the remote machine's answer is not valid")
         return {name: _bounded(value) for name, value in found}
 
     def result(self, machine: Machine, query: Query) -> dict[str, Any]:
@@ -71,12 +71,12 @@ class RemoteClient:
         with closing(self._items(machine, query)) as items:
             found = list(islice(items, 2))
         if len(found) != 1 or not isinstance(found[0], dict):
-            raise FleetError("the remote machine's answer is not valid")
+            raise OperationError("the remote machine's answer is not valid")
         return found[0]
 
     def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
         if not machine.is_alive:
-            raise FleetError("the machine is offline. See: kairos status")
+            raise OperationError("the machine is offline. See: kairos status")
         name = safe_name(machine.name, machine.peer)
         with waiting_for(name):
             opened = self._api.post({"peer": str(machine.peer)}, "remote")
@@ -91,11 +91,11 @@ class RemoteClient:
                     page = self._api.post(message, "remote", opened["session"])
                 message = {}
                 if not isinstance(page.get("items"), list):
-                    raise FleetError("the remote machine's answer is not valid")
+                    raise OperationError("the remote machine's answer is not valid")
                 yield from page["items"]
                 if page.get("done"):
                     return
-            raise FleetError(f"the remote machine's answer is not complete after {self._timeout:.0f} s")
+            raise OperationError(f"the remote machine's answer is not complete after {self._timeout:.0f} s")
         finally:
             with suppress(ControlError):
                 self._api.delete("remote", opened["session"])

@@ -23,11 +23,11 @@ from kairos_fleet.client.rollouts import (
     waiting_options,
 )
 from kairos_fleet.client.supported_versions import refuse_old_undo
-from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, halt_advice, step_name
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import format_age
 
 _OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
@@ -128,7 +128,7 @@ def resume(  # noqa: PLR0913 - one parameter for each option
         raise _aborted(order)
     machines = [client.find(name) for name in skip]
     if order.masters_first and (master := next((each for each in machines if each.is_master), None)):
-        raise FleetError(f"the master {master.name} cannot be skipped: no worker may be newer than a master")
+        raise OperationError(f"the master {master.name} cannot be skipped: no worker may be newer than a master")
     has_failed = summary.status is Status.HALTED or any(row["step"] == "failed" for row in summary.machines)
     skipped = " ".join(dict.fromkeys((*order.skipped.split(), *(key_of(each.peer) for each in machines))))
     absent = [each for each in machines if each.is_master and not each.is_alive]  # its turn must become void
@@ -167,12 +167,12 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
 
 
 def _require_only_workers(client: RolloutClient, order: Order, summary: Summary, absent: str) -> None:
-    """Raise FleetError if a master still has to change, which it cannot while the master `absent` is offline."""
+    """Raise OperationError if a master still has to change, which it cannot while the master `absent` is offline."""
     done = {row["name"] for row in summary.machines if row["step"] == "done"}
     masters = [each.name for each in client.machines() if each.is_master and order.is_planned(each.peer)]
     if waiting := [name for name in masters if name not in done]:
         options = " ".join(f"--skip {name}" for name in (absent, *waiting))
-        raise FleetError(
+        raise OperationError(
             f"nothing was changed, because no other master may change while {absent} is offline. Start it. To change "
             f"only the workers: kairos rollout resume {order.kind} {options}"
         )
@@ -181,24 +181,26 @@ def _require_only_workers(client: RolloutClient, order: Order, summary: Summary,
 def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
     order, summary = _select(client, kind)
     if summary.status not in _OPEN and kind is None:
-        raise FleetError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
+        raise OperationError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
     if order.mode is Mode.ABORTED and mode is Mode.PAUSED:
         raise _aborted(order)
     client.amend(replace(order, mode=mode, has_completed=summary.has_completed), PRIORITY[mode])
     click.echo(f"The rollout '{order.title}' is {mode}. Machines that have begun their change still finish it.")
 
 
-def _aborted(order: Order) -> FleetError:
-    return FleetError(f"the rollout '{order.title}' is aborted. To start it again: kairos rollout resume {order.kind}")
+def _aborted(order: Order) -> OperationError:
+    return OperationError(
+        f"the rollout '{order.title}' is aborted. To start it again: kairos rollout resume {order.kind}"
+    )
 
 
 def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
     orders = client.orders()
     found = [each for each in client.summaries() if kind in (None, each.kind) and each.kind in orders]
     if not found and kind not in (None, *_KINDS):
-        raise FleetError(f"{kind!a} is not a kind of rollout. Use one of: {', '.join(_KINDS)}")
+        raise OperationError(f"{kind!a} is not a kind of rollout. Use one of: {', '.join(_KINDS)}")
     if not found:
         what = f"rollout of the kind {kind!a}" if kind else "rollout"
-        raise FleetError(f"there has been no {what} in this cluster")
+        raise OperationError(f"there has been no {what} in this cluster")
     summary = max(found, key=lambda each: (each.status in _OPEN, each.time))
     return orders[summary.kind], summary

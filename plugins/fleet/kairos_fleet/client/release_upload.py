@@ -17,7 +17,6 @@ from kairos_fleet.client.install_settings import releases_for
 from kairos_fleet.client.kubernetes_release import LocalFile, ReleaseSource
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of, minor_of
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.etcd_versions import is_etcd_downgrade
 from kairos_sdk.engine.release_choice import ReleaseChooser
@@ -36,7 +35,7 @@ def send_release(client: RolloutClient, wanted: Target, place: str | None) -> Ta
     """
     upgrader = load_engine(wanted.engine).upgrader()
     if upgrader is None:
-        raise FleetError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
+        raise OperationError(f"the engine {wanted.engine} cannot change its version. Install {wanted.version} by hand")
     with download_directory(f"{wanted.engine} {wanted.version}") as downloads:
         releases = releases_for(client, upgrader, wanted.version, place)
         version = upgrader.release_name(wanted.version)

@@ -15,12 +15,12 @@ from kairos_core import PeerId
 from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.apply.sealing import SealedLayer, blob_of, read_layers, seal_layers
 from kairos_fleet.client.backups import BackupClient
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError
 
 
-class FormerKeyError(FleetError):
+class FormerKeyError(OperationError):
     """The applied settings are encrypted for an operator key that this computer lacks."""
 
 
@@ -55,7 +55,7 @@ class SettingsFile:
 def open_layers(
     signer: Signer, target: Mapping[str, Any], machines: Sequence[Machine] = ()
 ) -> tuple[list[Layer], bool]:
-    """Fetch and decrypt a file of settings. Raises FleetError.
+    """Fetch and decrypt a file of settings. Raises OperationError.
 
     Also return whether `machines` can decrypt all its layers between them.
     """
@@ -68,7 +68,7 @@ def open_layers(
 
 
 def fetch_layers(signer: Signer, target: Mapping[str, Any]) -> list[SealedLayer]:
-    """Fetch a file of settings. Raises FleetError."""
+    """Fetch a file of settings. Raises OperationError."""
     blob = blob_of(target)
     if blob is None:
         return []
@@ -76,7 +76,7 @@ def fetch_layers(signer: Signer, target: Mapping[str, Any]) -> list[SealedLayer]
         pass  # the agent waits some seconds before it answers
     content = b"".join(signer.client.download("blobs", blob.digest)) if not answer["result"] else b""
     if hashlib.sha256(content).hexdigest() != blob.digest:
-        raise FleetError(answer["result"] or "the file does not match its hash")
+        raise OperationError(answer["result"] or "the file does not match its hash")
     return read_layers(content)
 
 

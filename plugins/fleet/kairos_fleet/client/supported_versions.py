@@ -7,9 +7,9 @@ from contextlib import suppress
 from kairos_core import KairosError, Upgrader, load_engine
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.definition.kubernetes_target import KIND
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_sdk.engine.supported_versions import refusal_of_members
+from kairos_sdk.errors import OperationError
 
 
 def find_upgrader(engine: str) -> Upgrader | None:
@@ -26,22 +26,22 @@ def version_problem(engine: str, version: str) -> str:
 
 
 def refuse_old_members(client: RolloutClient) -> None:
-    """Raise FleetError if a machine, even one that is offline, has a Kubernetes that this Kairos does not support."""
+    """Raise OperationError if a machine, even an offline one, has a Kubernetes that this Kairos does not support."""
     machines = client.machines()
     versions = [(each.name, each.kubernetes) for each in machines]
     for engine in sorted({each.engine for each in machines if each.engine}):
         if (upgrader := find_upgrader(engine)) and (refusal := refusal_of_members(upgrader, versions)):
-            raise FleetError(refusal)
+            raise OperationError(refusal)
 
 
 def refuse_old_undo(client: RolloutClient, order: Order) -> None:
-    """Raise FleetError if an undo would take a machine back to a Kubernetes that this Kairos does not support."""
+    """Raise OperationError if an undo would take a machine back to a Kubernetes that this Kairos does not support."""
     if order.kind != KIND or order.previous is None:
         return
     version = order.previous["version"]
     is_changing = any(each.kubernetes == order.target["version"] for each in client.machines())
     if is_changing and (problem := version_problem(order.previous["engine"], version)):
-        raise FleetError(
+        raise OperationError(
             f"nothing was changed, because {problem}. To get the objects from before the upgrade on the new version, "
             "restore a backup: kairos backup list"
         )

@@ -22,10 +22,10 @@ from kairos_fleet.definition.master_settings import encode
 from kairos_fleet.definition.named_files import add_to_backup
 from kairos_fleet.definition.network_setup import SETUP_FILE, NetworkSetup
 from kairos_fleet.definition.record import KUBERNETES, Definition
-from kairos_fleet.errors import disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
 DEFINITION = "kairos-definition.json"

@@ -28,13 +28,13 @@ from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
 from kairos_fleet.definition.observer import Observer
 from kairos_fleet.definition.record import INVALID, KUBERNETES, MAX_SHARED, Definition, read_shared
-from kairos_fleet.errors import FleetError
 from kairos_fleet.files import write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message, ask
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import MAX_REASON
 from kairos_fleet.rollout.view import View
+from kairos_sdk.errors import OperationError
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.text import clean
@@ -149,7 +149,7 @@ class Definitions:
         return kept_versions(self._inventory.machines().values(), self._rollouts.orders().get(KUBERNETES))
 
     async def ask_masters(self) -> Table | None:
-        """Fetch the shared settings from the other masters. Return None if none keeps any. Raises FleetError."""
+        """Fetch the shared settings from the other masters. Return None if none keeps any. Raises OperationError."""
         host = self._host
         for _ in range(TRIES):
             others = sorted((host.cluster.masters if host.cluster else frozenset()) - {host.me.peer})
@@ -168,7 +168,7 @@ class Definitions:
             await asyncio.sleep(PAUSE)
         if not shared:
             return None
-        raise FleetError("no other master has sent the settings that all masters share. See: kairos status")
+        raise OperationError("no other master has sent the settings that all masters share. See: kairos status")
 
     async def serve_master_settings(self, stream: Stream, request: Message) -> Message:
         """Give another master the shared settings, with their secrets. The answer is empty for any other machine."""

@@ -20,13 +20,13 @@ from typing import Any
 from kairos_core import EngineState, JobHost, KairosError, Stream, Upgrader
 from kairos_fleet.definition.keeper import RELEASE_TOPIC, Definitions
 from kairos_fleet.definition.kubernetes_target import KIND, Target, architecture_of, is_archive
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import file_digest
 from kairos_fleet.messages import Message
 from kairos_fleet.rollout.driver import Rollouts
 from kairos_fleet.rollout.state import TOPIC as ROLLOUT_TOPIC
 from kairos_fleet.storage import Blobs
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.peers.entries import publish_entry
 
 logger = logging.getLogger(__name__)
@@ -173,7 +173,7 @@ class KeptRelease:
             offset = await self._blobs.upload(blob, 0, b"")
             while offset < blob.size:
                 if not (data := await asyncio.to_thread(_read_piece, path, offset)):
-                    raise FleetError(f"{path} has changed while it was copied")
+                    raise OperationError(f"{path} has changed while it was copied")
                 offset = await self._blobs.upload(blob, offset, data)
         self._stored[key] = blob
         return blob
@@ -185,7 +185,7 @@ class KeptRelease:
             try:
                 if not self.store.has(blob):
                     await self._blobs.fetch(blob, [each.peer for each in self._host.members() if each.alive])
-            except FleetError as error:
+            except OperationError as error:
                 logger.debug("cannot fetch a file of Kubernetes for later machines: %s", error)
                 has_all = False
         return has_all

@@ -16,8 +16,8 @@ from kairos_core.host.damaged_files import keep_copy, read_json
 from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, SettingScope
 from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.text import clean
 
 MAX_KEPT = 1000
@@ -153,19 +153,19 @@ class MasterSettings:
             if mine and _is_fixed(wanted or mine) and mine.shown != (wanted and wanted.shown) and not may_differ:
                 created = f"with {wanted.shown}" if wanted else "without it"
                 label = f"{EXTERNAL_DB} ({name})" if self._database and self._is_database(name) else name
-                raise FleetError(
+                raise OperationError(
                     f"this machine's configuration sets {label} to {mine.shown}, but the cluster was created "
                     f"{created}. Remove that setting, and restart the agent"
                 )
             for path in (own if mine else theirs)[name].files:
                 if not (os.path.normpath(path) in provided or os.path.exists(path) or is_of_the_system(path)):
-                    raise FleetError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
+                    raise OperationError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
 
     def take_over(self, theirs: Table, *, may_move: bool = False) -> None:
         """Replace the inherited settings. They take effect after `use`. See `check`. Raises KairosError."""
         if self._engine is not None and self._is_database_omitted(theirs):
             if not (self._database or self.database_in(self.effective())):
-                raise FleetError(
+                raise OperationError(
                     f"the masters' saved settings lack {EXTERNAL_DB}. Add that setting to this machine's "
                     "configuration, and restart the agent"
                 )
@@ -174,7 +174,7 @@ class MasterSettings:
         self.save({name: replace(each, is_own=False) for name, each in theirs.items()})
 
     def save(self, table: Table) -> None:
-        """Save settings that are known to work. Raises FleetError."""
+        """Save settings that are known to work. Raises OperationError."""
         content = json.dumps(encode(table)).encode()
         if table != self._saved():
             with disk_errors(f"write {self._file}"):
@@ -182,7 +182,10 @@ class MasterSettings:
         keep_copy(self._file, content)
 
     def forget(self) -> None:
-        """Delete the settings and their secrets, because this machine is no longer their master. Raises FleetError."""
+        """Delete the settings and their secrets, because this machine is no longer their master.
+
+        Raises OperationError.
+        """
         with disk_errors(f"delete {self._file}"):
             self._file.unlink(missing_ok=True)
         keep_copy(self._file, None)
@@ -207,7 +210,7 @@ class MasterSettings:
         except FileNotFoundError:
             return None
         except (OSError, ValueError):
-            raise FleetError(f"cannot read {self._file}. Copy it from another master, or delete it") from None
+            raise OperationError(f"cannot read {self._file}. Copy it from another master, or delete it") from None
         return None if table is None else self._shown_anew(table)
 
     def _shown_anew(self, table: Table) -> Table:

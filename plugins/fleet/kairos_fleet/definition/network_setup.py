@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from kairos_core import JobHost
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 SETUP_FILE = "kairos-setup.json"
 
@@ -56,7 +56,7 @@ class NetworkSetup:
 
     @classmethod
     def decode(cls, data: bytes) -> NetworkSetup:
-        """Parse the file. This verifies no order. Raises FleetError."""
+        """Parse the file. This verifies no order. Raises OperationError."""
         with suppress(ValueError, RecursionError):
             match json.loads(data):
                 case {
@@ -67,4 +67,4 @@ class NetworkSetup:
                     "omitted": int(omitted),
                 }:
                     return cls(cluster=cluster, masters=masters, signed=signed, values=values, omitted=omitted)
-        raise FleetError(f"{SETUP_FILE} in the backup is damaged. Use another backup")
+        raise OperationError(f"{SETUP_FILE} in the backup is damaged. Use another backup")

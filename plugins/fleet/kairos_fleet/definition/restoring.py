@@ -12,8 +12,8 @@ from typing import Any
 from kairos_fleet.definition.backups import DEFINITION
 from kairos_fleet.definition.master_settings import MasterSettings, Table, decode
 from kairos_fleet.definition.named_files import NamedFile, changes, put_back, read_list
-from kairos_fleet.errors import FleetError
 from kairos_fleet.staging import data_directory
+from kairos_sdk.errors import OperationError
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Staged:
 
 
 def read_backup(directory: Path) -> Staged:
-    """Read the definition in an unpacked backup. Blocks. Raises FleetError."""
+    """Read the definition in an unpacked backup. Blocks. Raises OperationError."""
     content = read_content(directory)
     omitted = content.get("omitted")
     return Staged(
@@ -72,10 +72,12 @@ def check_settings(masters: MasterSettings, backup: Staged) -> None:
 
 
 def read_content(directory: Path) -> dict[str, Any]:
-    """Return the JSON of the definition in an unpacked backup, which is empty if it has none. Raises FleetError."""
+    """Return the JSON of the definition in an unpacked backup, which is empty if it has none. Raises OperationError."""
     try:
         return dict(json.loads((directory / DEFINITION).read_bytes()))
     except FileNotFoundError:
         return {}
     except (OSError, ValueError, TypeError):
-        raise FleetError("the definition in the backup is damaged. Use another backup: kairos backup list") from None
+        raise OperationError(
+            "the definition in the backup is damaged. Use another backup: kairos backup list"
+        ) from None

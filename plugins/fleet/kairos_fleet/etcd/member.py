@@ -15,9 +15,9 @@ from typing import Any
 from kairos_core import Address, JobHost
 from kairos_core.kubernetes.api_requests import MAX_ANSWER, exchange
 from kairos_core.kubernetes.connections import Server
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.etcd.space import Space
 from kairos_sdk.datastore.grpc import RefusedError, call, encode, integers, parts, tls_context
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.loopback import on_loopback
 
 CLIENT_PORT = 2379
@@ -39,7 +39,7 @@ _NOSPACE = 1  # AlarmType in rpc.proto
 
 
 class EtcdMember:
-    """The etcd on this machine. `credentials` come from `Engine.etcd_credentials`. Methods raise FleetError."""
+    """The etcd on this machine. `credentials` come from `Engine.etcd_credentials`. Methods raise OperationError."""
 
     def __init__(self, credentials: Sequence[Path]) -> None:
         self._credentials = credentials
@@ -74,7 +74,7 @@ class EtcdMember:
         except OSError as error:
             if may_refuse and isinstance(error, RefusedError):
                 return b""
-            raise FleetError(
+            raise OperationError(
                 f"the request {method} to etcd failed: {str(error) or 'no answer'}. Check that the disk has room, "
                 "and that most masters are running. On that master, see: kairos engine logs"
             ) from None

@@ -59,7 +59,7 @@ class EtcdWatch:
         return tuple(self._own.metrics()) if self._own else ()
 
     async def _measure(self, credentials: Sequence[Path]) -> None:
-        """Measure while this machine is a master. Raises FleetError if etcd does not answer."""
+        """Measure while this machine is a master. Raises OperationError if etcd does not answer."""
         from kairos_fleet.etcd.member import EtcdMember  # noqa: PLC0415 - only masters with etcd need it
 
         member = EtcdMember(credentials)

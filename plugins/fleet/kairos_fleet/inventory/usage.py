@@ -17,8 +17,8 @@ from typing import Any
 
 from kairos_core import JobHost, KairosError, PeerId
 from kairos_core.host.lan_interfaces import is_lan_interface
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.messages import Message, ask
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.text import clean
 
 REUSE = 4.0
@@ -123,7 +123,7 @@ class Usage:
 
     async def _measure(self) -> Message:
         if self._host.engine is None:  # a workstation does not tell members about itself
-            raise FleetError("the machine runs no Kubernetes, so it reports no usage")
+            raise OperationError("the machine runs no Kubernetes, so it reports no usage")
         with disk_errors("read the machine's resource usage"):
             before = self._counters
             if before is None or time.monotonic() > before.at + LONGEST_INTERVAL:

@@ -27,7 +27,7 @@ _WORK = ".encrypting"
 async def encrypt_directory(path: str, operator: PeerId, machine: str) -> None:
     """Replace a directory's content with an encrypted archive. After an interruption, call this again.
 
-    Nothing is deleted before the archive was read back, and is on the disk. Raises FleetError, OSError.
+    Nothing is deleted before the archive was read back, and is on the disk. Raises OperationError, OSError.
     """
     directory = Path(path)
     if not await asyncio.to_thread(_readable_entries, directory):

@@ -27,7 +27,6 @@ from kairos_fleet.definition.kubernetes_target import (
     minor_of,
     step_problem,
 )
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.rollout.health import has_pod_network, wait_until_ready
@@ -37,6 +36,7 @@ from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.engine.etcd_versions import etcd_step_problem, is_etcd_downgrade
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
@@ -82,7 +82,7 @@ class KubernetesUpgrade(Action):
         if installed and self._is_master():
             minor_problem = upgrader.minor_upgrade_problem(installed)
             if problem := step_problem(installed, target.version, minor_problem, _etcd_versions(upgrader)):
-                raise FleetError(problem)
+                raise OperationError(problem)
         has_new_images = False
         if installed == target.version:
             await self._keep_files(order, target)
@@ -110,11 +110,11 @@ class KubernetesUpgrade(Action):
         target = Target.from_json(order.target)
         before = self._version_before(order)
         if before in ("", target.version):
-            raise FleetError("the machine has no earlier version of Kubernetes to return to")
+            raise OperationError("the machine has no earlier version of Kubernetes to return to")
         is_minor = minor_of(before) != minor_of(target.version)
         etcd = _etcd_versions(self._upgrader(target))
         if self._is_master() and (is_minor or is_etcd_downgrade(etcd, target.version, before)):
-            raise FleetError(
+            raise OperationError(
                 f"cannot downgrade a master to {before}. To restore the backup from before, and lose later "
                 "changes: kairos rollout undo"
             )
@@ -233,7 +233,7 @@ class KubernetesUpgrade(Action):
         fits = is_within_skew(installed, target.version, is_master=self._is_master())
         if not fits or self._has_unfit_etcd(upgrader, installed or "", target.version):
             observer.refused_version = installed or ""
-            raise FleetError(problem)
+            raise OperationError(problem)
         logger.warning("starting with the installed version of Kubernetes: %s", problem)
 
     def _has_unfit_etcd(self, upgrader: Upgrader, installed: str, version: str) -> bool:
@@ -295,7 +295,7 @@ class KubernetesUpgrade(Action):
                     await upgrader.migrate(version)
                 await upgrader.switch(version)
         except TimeoutError:
-            raise FleetError(f"{version} is not installed after {SWITCH_TIMEOUT / 60:.0f} min") from None
+            raise OperationError(f"{version} is not installed after {SWITCH_TIMEOUT / 60:.0f} min") from None
         await upgrader.confirm(version)
         await wait_until_ready(
             self._host, READY_TIMEOUT, longest_failure=LONGEST_FAILURE, needs_pod_network=had_pod_network
@@ -310,11 +310,11 @@ class KubernetesUpgrade(Action):
             if await self._stage_given_files(target):
                 return
             advice = f"Add them: kairos upgrade kubernetes {target.version}"
-            raise FleetError(f"the upgrade has no files for {self._architecture}. {advice}")
+            raise OperationError(f"the upgrade has no files for {self._architecture}. {advice}")
         blobs = target.files.get(self._architecture, {})
         try:
             files = {name: await self._fetch(order, blob, waits=waits) for name, blob in blobs.items()}
-        except FleetError as error:
+        except OperationError as error:
             if order is None or order.source:  # the operator has sent these very files
                 raise
             await self._stage_own_copy(target, error)
@@ -324,7 +324,7 @@ class KubernetesUpgrade(Action):
         except EngineError as error:
             if target.files:
                 raise
-            raise FleetError(
+            raise OperationError(
                 f"the cluster runs {target.version}, but no upgrade has sent the files of that version "
                 f"({str(error).rstrip('.')}). Send them: kairos upgrade kubernetes {target.version}"
             ) from None
@@ -342,18 +342,18 @@ class KubernetesUpgrade(Action):
         """Fetch the files of a version, with some patience. After a power cut, their holders are starting too."""
         deadline = time.monotonic() + FETCH_PATIENCE
         while time.monotonic() < deadline:
-            with suppress(FleetError):  # `_stage` reports it
+            with suppress(OperationError):  # `_stage` reports it
                 for blob in target.files.get(self._architecture, {}).values():
                     await self._fetch(order, blob)
                 return
             await asyncio.sleep(FIRST_START_POLL)
 
-    async def _stage_own_copy(self, target: Target, fetch_error: FleetError) -> None:
+    async def _stage_own_copy(self, target: Target, fetch_error: OperationError) -> None:
         """Use the copy that the last upgrade has kept here. A backup may name files that only lost machines had."""
         try:
             await self._upgrader(target).stage(target.version, {})
         except EngineError as error:
-            raise FleetError(f"{fetch_error} ({str(error).rstrip('.')})") from None
+            raise OperationError(f"{fetch_error} ({str(error).rstrip('.')})") from None
 
     async def _fetch(self, order: Order | None, blob: Blob, *, waits: bool = False) -> Path:
         upgrader = self._host.engine.upgrader() if self._host.engine else None
@@ -375,7 +375,7 @@ class KubernetesUpgrade(Action):
     def _upgrader(self, target: Target) -> Upgrader:
         upgrader = self._host.engine.upgrader() if self._host.engine else None
         if upgrader is None or upgrader.engine != target.engine:
-            raise FleetError(f"the machine does not run the engine {target.engine}. Check its p2p.plugins.engine")
+            raise OperationError(f"the machine does not run the engine {target.engine}. Check its p2p.plugins.engine")
         return upgrader
 
     def _is_master(self) -> bool:

@@ -16,7 +16,7 @@ from kairos_core import Identity, KairosError, PeerId
 from kairos_core.crypto.identity import is_signed_by
 from kairos_core.host.files import read_documents
 from kairos_fleet.backup.archive import recipient_for
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import IndexKey
 from kairos_sdk.offsite_settings import OffsiteSettings
 
@@ -32,19 +32,19 @@ def seal_cluster_file(text: str, operator: Identity) -> str:
 
 
 def split_cluster_file(setting: str) -> tuple[bytes, bytes]:
-    """Return the age file and the signature in the result of `seal_cluster_file`. Raises FleetError."""
+    """Return the age file and the signature in the result of `seal_cluster_file`. Raises OperationError."""
     signature, _, encoded = setting.partition(":")
     try:
         return b64decode(encoded, validate=True), bytes.fromhex(signature)
     except ValueError:
-        raise FleetError("p2p.offsite.cluster_file is not valid. Run `kairos backup mirror` again") from None
+        raise OperationError("p2p.offsite.cluster_file is not valid. Run `kairos backup mirror` again") from None
 
 
 def is_sealed_by(setting: str, operator: PeerId) -> bool:
     """Return True if this operator key has made the value of `p2p.offsite.cluster_file`."""
     try:
         data, signature = split_cluster_file(setting)
-    except FleetError:
+    except OperationError:
         return False
     return is_signed_by(operator, _CONTEXT + data, signature)
 
@@ -63,11 +63,11 @@ def fingerprint_of_files(paths: Sequence[str], settings: OffsiteSettings) -> str
 
 
 def open_cluster_file(data: bytes, signature: bytes, keys: Sequence[Identity]) -> str:
-    """Return the text of an age file that one of these operator keys has signed. Raises FleetError."""
+    """Return the text of an age file that one of these operator keys has signed. Raises OperationError."""
     for key in keys:
         if is_signed_by(key.peer_id, _CONTEXT + data, signature):
             ssh_key = key.private_key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
             text = BytesIO()
             pyrage.decrypt_io(BytesIO(data), text, [pyrage.ssh.Identity.from_buffer(ssh_key)])
             return text.getvalue().decode()
-    raise FleetError("the cluster's file in the copy is damaged, or the operator key has not signed it")
+    raise OperationError("the cluster's file in the copy is damaged, or the operator key has not signed it")

@@ -14,8 +14,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_fleet.backup.record import Record
-from kairos_fleet.errors import FleetError
 from kairos_fleet.offsite.cluster_file import split_cluster_file
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
 from kairos_sdk.offsite.retention import retained
 from kairos_sdk.offsite.store import Store, StoredFile
@@ -65,13 +65,13 @@ class Outcome:
 
 
 def entries_of(index: Index | None) -> list[Entry]:
-    """Return the backups of an index, newest first. Raises FleetError."""
+    """Return the backups of an index, newest first. Raises OperationError."""
     if index is None:
         return []
     try:
         found = [_read_entry(each) for each in index.content["backups"]]
     except (KeyError, TypeError):
-        raise FleetError("the index of the copy has an unknown format. Upgrade Kairos on this machine") from None
+        raise OperationError("the index of the copy has an unknown format. Upgrade Kairos on this machine") from None
     return [each for each in found if each.file in index.files]
 
 

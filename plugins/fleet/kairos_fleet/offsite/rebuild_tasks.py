@@ -14,10 +14,10 @@ from contextlib import suppress
 
 from kairos_core import JobHost, PeerId
 from kairos_core.crypto.identity import is_signed_by
-from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.setup_files import files_of
 from kairos_fleet.storage import Blobs
+from kairos_sdk.errors import OperationError
 
 
 def task_to_sign(peer: object, text: str) -> bytes:
@@ -26,13 +26,13 @@ def task_to_sign(peer: object, text: str) -> bytes:
 
 
 def verify_task(host: JobHost, request: Message) -> Message:
-    """Return the task in a request. Raises FleetError unless the operator key has signed it for this machine."""
+    """Return the task in a request. Raises OperationError unless the operator key has signed it for this machine."""
     text = str(request.get("text"))
     with suppress(ValueError):
         signature = bytes.fromhex(str(request.get("signature")))
         if host.operator and is_signed_by(host.operator, task_to_sign(host.me.peer, text), signature):
             return dict(json.loads(text))
-    raise FleetError("the operator key has not signed this request")
+    raise OperationError("the operator key has not signed this request")
 
 
 async def carry_out(host: JobHost, blobs: Blobs, task: Message) -> bool:

@@ -25,13 +25,13 @@ from kairos_core import JobHost, ProtocolError
 from kairos_core.agent.state_files import plugin_directory
 from kairos_fleet.backup.packing import pack_files
 from kairos_fleet.backup.record import Record
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory
 from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
 from kairos_fleet.settings import NAME
 from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, BlobStore
 from kairos_sdk.blobs.transfer import Blobs, LocalError
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
@@ -180,8 +180,8 @@ class SetupFiles:
                 if time.monotonic() - saved_at > CHECKPOINT:
                     await self._write_index(stored, spans)
                     saved_at = time.monotonic()
-        except FleetError:
-            with suppress(FleetError):
+        except OperationError:
+            with suppress(OperationError):
                 await self._write_index(stored, spans)
             raise
 
@@ -240,7 +240,7 @@ class SetupFiles:
             await Downloads(blobs).complete(file.blob, lambda: blobs.fetch(file.blob, peers))
         except LocalError:
             raise
-        except FleetError as error:
+        except OperationError as error:
             logger.warning("the outside copy lacks a file of %s until the next backup: %s", file.plugin, error)
             return False
         return True

@@ -21,7 +21,6 @@ from kairos_fleet.client.settings import SettingsFile, open_layers
 from kairos_fleet.client.supported_versions import version_problem
 from kairos_fleet.definition.kubernetes_target import Target, minor_of
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
-from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.choices import Machine
 from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.session import MissingReleaseError, Session, Source
@@ -29,6 +28,7 @@ from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.planning import plan_batches
 from kairos_fleet.rollout.summary import Status
+from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.drain_obstacles import IGNORING_BUDGETS, UNKNOWN_BUDGETS
 from kairos_sdk.offsite_settings import SECTION
 
@@ -109,7 +109,7 @@ class Rollback:
         self._session.say(f"{target.name} needs Kubernetes {self._release.version}, of which it has no copy.")
         try:
             self._release = send_release(self._client, self._release, self._place)
-        except FleetError as error:
+        except OperationError as error:
             raise ControlError(f"cannot get Kubernetes {self._release.version} for the restore: {error}") from None
         self._needs_version = True
         self._source = ""
@@ -144,7 +144,7 @@ class Rollback:
         try:
             self._source = str(outside.upload(self._session.client))
             self._release = outside.release
-        except FleetError as error:  # a machine may have it, or --from
+        except OperationError as error:  # a machine may have it, or --from
             self._session.say(f"Warning: cannot get Kubernetes from the copy: {error}.")
 
     def _try_stage(self, target: Machine, source: Source) -> str | None:
@@ -210,7 +210,7 @@ class Rollback:
         if self._settings is not None:
             try:
                 self._order_settings(self._settings, origin, master)
-            except FleetError as error:
+            except OperationError as error:
                 self._session.say(
                     f"The applied settings stay as they are, because those of the backup cannot be read: {error}."
                 )
@@ -251,7 +251,7 @@ class Rollback:
             now = _outside_copy_in(open_layers(signer, self.current.settings)[0])
             if not now or now == (then := _outside_copy_in(open_layers(signer, target)[0])):
                 return []
-        except FleetError:  # `order` reports that
+        except OperationError:  # `order` reports that
             return []
         effect = "returns to the destination and the access key in the backup" if then else "is not continued"
         return [f"- The copy outside the cluster {effect}. Afterwards, set it up again: kairos backup mirror"]

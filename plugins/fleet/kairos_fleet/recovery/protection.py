@@ -19,16 +19,16 @@ from kairos_core import KairosError
 from kairos_core.host.files import read_documents
 from kairos_fleet.client.rebuild_tasks import run_task
 from kairos_fleet.client.rollouts import RolloutClient
-from kairos_fleet.errors import FleetError
 from kairos_fleet.recovery.masters import add_masters
 from kairos_fleet.recovery.outside import Found
 from kairos_fleet.recovery.session import Session
 from kairos_fleet.recovery.steps import finish
 from kairos_fleet.restore_requests import Operation
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.destination import Destination
 
 
-class NotMountedError(FleetError):
+class NotMountedError(OperationError):
     """Only this computer has the directory of the old copy, as with a USB disk."""
 
 

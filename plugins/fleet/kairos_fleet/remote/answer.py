@@ -16,13 +16,13 @@ from kairos_core import JobHost, KairosError, PeerId, Stream
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.crypto.identity import is_signed_by
 from kairos_core.net.rate_limit import RateLimiter
-from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.member import repair
 from kairos_fleet.etcd.space import read_space
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.messages import Message, receive, send
 from kairos_fleet.remote import sources
 from kairos_fleet.remote.request import REPAIRS, Query, to_sign
+from kairos_sdk.errors import OperationError
 
 logger = logging.getLogger(__name__)
 
@@ -74,11 +74,11 @@ class Answers:
         yield result
 
     def authorize(self, caller: PeerId, challenge: str, message: Message) -> Query:
-        """Verify the operator's signature on a request, log its sender, and return its query. Raises FleetError."""
+        """Verify the operator's signature on a request, log its sender, and return its query. Raises OperationError."""
         name = next((safe_name(each.name, caller) for each in self.host.members() if each.peer == caller), "a member")
         try:
             query = self._check(caller, challenge, message)
-        except FleetError as error:
+        except OperationError as error:
             if self._refusals.allow(caller, time.monotonic()):
                 logger.warning("refused a remote request from %s (%s): %s", name, caller, error)
             raise
@@ -98,13 +98,13 @@ class Answers:
             if operator is not None
             else text in (Query(subject=each).encode() for each in REPAIRS)
         ):
-            raise FleetError("the request is not signed with the operator key that this machine trusts")
+            raise OperationError("the request is not signed with the operator key that this machine trusts")
         query = Query.decode(text)
         for ability in query.abilities:
             if ability not in self._accepts:
-                raise FleetError(f"the machine refuses this request: its p2p.fleet.refuse lists {ability}")
+                raise OperationError(f"the machine refuses this request: its p2p.fleet.refuse lists {ability}")
         if self.running[query.abilities[0]] >= MAX_RUNNING[query.abilities[0]]:
-            raise FleetError("the machine is answering too many such requests. Try again later")
+            raise OperationError("the machine is answering too many such requests. Try again later")
         return query
 
 
@@ -120,10 +120,10 @@ class Answer:
         self._caller = caller
         self._items: asyncio.Queue[Any] = asyncio.Queue(READ_AHEAD)  # ends with None or an error
         self._reader: asyncio.Task[None] | None = None
-        self._error: FleetError | None = None
+        self._error: OperationError | None = None
 
     async def ask(self, message: Message) -> Message:
-        """Return the next page of log lines or findings, which may be empty. Raises FleetError."""
+        """Return the next page of log lines or findings, which may be empty. Raises OperationError."""
         if self._reader is None:
             query = self._answers.authorize(self._caller, self.challenge, message)
             running = self._answers.running
@@ -139,7 +139,7 @@ class Answer:
                 while size < PAGE_BYTES and not (items and self._items.empty()):
                     if (item := await self._items.get()) is None:
                         return {"items": items, "done": True}
-                    if isinstance(item, FleetError):
+                    if isinstance(item, OperationError):
                         self._error = item
                         break
                     items.append(item)
@@ -160,12 +160,12 @@ class Answer:
                 async for item in items:
                     await self._items.put(item)
         except TimeoutError:
-            end = FleetError(
+            end = OperationError(
                 f"the request reached its time limit of {LONGEST_ANSWER / 60:.0f} min. Run the command again"
             )
         except KairosError as error:
-            end = FleetError(host.redact(str(error))[:500])
+            end = OperationError(host.redact(str(error))[:500])
         except Exception:  # a bug must not leave the caller waiting
             logger.exception("cannot read %s", query)
-            end = FleetError("the request failed on the remote machine. See its agent's log")
+            end = OperationError("the request failed on the remote machine. See its agent's log")
         await self._items.put(end)

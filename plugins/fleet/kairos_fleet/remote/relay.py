@@ -10,9 +10,9 @@ from functools import partial
 
 from kairos_core import KairosError, PeerId, Stream, TransportError
 from kairos_core.cluster.machine_names import safe_name
-from kairos_fleet.errors import FleetError
 from kairos_fleet.messages import Message, exchange, receive, send
 from kairos_fleet.remote.answer import Answer, Answers
+from kairos_sdk.errors import OperationError
 from kairos_sdk.text import clean
 
 TIMEOUT = 20.0
@@ -28,7 +28,7 @@ Ask = Callable[[Message], Awaitable[Message]]
 
 
 class Relay:
-    """Forwards this node's API requests for logs and findings to other machines. All methods raise FleetError."""
+    """Forwards this node's API requests for logs and findings to other machines. All methods raise OperationError."""
 
     def __init__(self, answers: Answers) -> None:
         self.answers = answers
@@ -39,7 +39,7 @@ class Relay:
     async def open(self, peer: PeerId) -> Message:
         """Connect to another machine. Return the session, the challenge to sign, and this node's peer ID."""
         if len(self._sessions) >= MAX_SESSIONS:
-            raise FleetError(f"{MAX_SESSIONS} remote requests are already open. Try again later")
+            raise OperationError(f"{MAX_SESSIONS} remote requests are already open. Try again later")
         session = secrets.token_hex(16)
         stack = AsyncExitStack()
         me = self._host.me.peer
@@ -60,7 +60,7 @@ class Relay:
     async def ask(self, session: str, message: Message) -> Message:
         """Send a message, and return the machine's reply. The last page or an error closes the session."""
         if session not in self._expiries or session not in self._sessions:
-            raise FleetError("the request to the remote machine has ended. Run the command again")
+            raise OperationError("the request to the remote machine has ended. Run the command again")
         self._expiries.pop(session).cancel()  # this also refuses a second message before the reply
         page: Message = {"done": True}
         try:
@@ -90,19 +90,19 @@ async def _ask(stream: Stream, message: Message) -> Message:
     await send(stream, message)
     reply = await receive(stream)
     if "error" in reply:
-        raise FleetError(clean(reply["error"], 500))
+        raise OperationError(clean(reply["error"], 500))
     return reply
 
 
 @asynccontextmanager
 async def _in_time(prefix: str = "") -> AsyncIterator[None]:
-    """Limit the time of a request, and raise FleetError for its errors. `prefix` precedes a connection error."""
+    """Limit the time of a request, and raise OperationError for its errors. `prefix` precedes a connection error."""
     try:
         async with asyncio.timeout(TIMEOUT):
             yield
     except TimeoutError:
-        raise FleetError(f"{prefix}the remote machine has not answered for {TIMEOUT:.0f} s") from None
+        raise OperationError(f"{prefix}the remote machine has not answered for {TIMEOUT:.0f} s") from None
     except TransportError as error:
-        raise FleetError(f"{prefix}{error}") from None
+        raise OperationError(f"{prefix}{error}") from None
     except KairosError as error:
-        raise FleetError(str(error)) from None
+        raise OperationError(str(error)) from None

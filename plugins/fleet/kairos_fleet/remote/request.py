@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 
 from kairos_core import PeerId
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 MAX_LINES = 10_000
 """Earlier lines of a log that one request can read."""
@@ -60,12 +60,12 @@ class Query:
 
     @classmethod
     def decode(cls, text: str) -> Query:
-        """Parse a request for logs or findings from the text that `encode` returns. Raises FleetError."""
+        """Parse a request for logs or findings from the text that `encode` returns. Raises OperationError."""
         with suppress(TypeError, ValueError):
             query = cls(**json.loads(text))
             if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and type(query.follow) is bool:
                 return query
-        raise FleetError("the machine's version of Kairos does not know this request. Upgrade its agent")
+        raise OperationError("the machine's version of Kairos does not know this request. Upgrade its agent")
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}

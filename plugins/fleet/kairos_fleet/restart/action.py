@@ -14,7 +14,6 @@ from typing import Any
 from kairos_app.install.this_agent import restart_agent
 from kairos_core import EngineService, KairosError
 from kairos_core.host.damaged_files import read_json
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_file
 from kairos_fleet.fleet import Fleet
 from kairos_fleet.restart.machine import current_boot, reboot_command, start_time
@@ -22,6 +21,7 @@ from kairos_fleet.rollout.health import CRASH_TIMEOUT, has_pod_network, require_
 from kairos_fleet.rollout.kinds import Action
 from kairos_fleet.rollout.order import Order, key_of
 from kairos_fleet.rollout.rules import Need
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.supervisor import run_program
 
@@ -66,7 +66,9 @@ class Restart(Action):
         what = _what(order)
         saved = self._saved(order)
         if not saved:
-            raise FleetError(f"{self._file} is missing or damaged, so it is unknown whether the restart has happened")
+            raise OperationError(
+                f"{self._file} is missing or damaged, so it is unknown whether the restart has happened"
+            )
         is_due = saved.get("mark") == self._mark(order)
         if what == "engine":
             service = await self._require_service()
@@ -90,7 +92,7 @@ class Restart(Action):
 
     async def revert(self, order: Order) -> None:
         if _what(order) != "engine":
-            raise FleetError("a restart cannot be undone")
+            raise OperationError("a restart cannot be undone")
         await (await self._require_service()).start()
         await wait_until_ready(self._host)
 
@@ -124,13 +126,13 @@ class Restart(Action):
 
     async def _require_service(self) -> EngineService:
         if (service := await self._service()) is None:
-            raise FleetError("Kubernetes is not installed on the machine")
+            raise OperationError("Kubernetes is not installed on the machine")
         return service
 
 
 def _what(order: Order) -> str:
     if (what := order.target.get("what")) not in ("agent", "engine", "machine"):
-        raise FleetError("the machine's version of Kairos does not know this kind of restart. Upgrade its agent")
+        raise OperationError("the machine's version of Kairos does not know this kind of restart. Upgrade its agent")
     return str(what)
 
 
@@ -146,4 +148,4 @@ async def _end_this_agent(what: str) -> None:
             await asyncio.sleep(ERROR_DELAY)
             raise
     await asyncio.sleep(STOP_TIMEOUT)
-    raise FleetError(f"the {what} has not restarted after {STOP_TIMEOUT / 60:.0f} min")
+    raise OperationError(f"the {what} has not restarted after {STOP_TIMEOUT / 60:.0f} min")

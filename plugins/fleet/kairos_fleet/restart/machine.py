@@ -7,7 +7,7 @@ import time
 from pathlib import Path
 
 from kairos_core.host.fingerprint import boot_id
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 _START_TIME = 19
 """The index of `starttime` among the fields after the program's name in /proc/PID/stat (proc_pid_stat(5))."""
@@ -28,13 +28,13 @@ def start_time(process: str) -> float:
 
 
 def reboot_command() -> tuple[str, ...]:
-    """Return the command that asks the init system for an orderly reboot. Raises FleetError if there is none."""
+    """Return the command that asks the init system for an orderly reboot. Raises OperationError if there is none."""
     if Path("/run/systemd/system").is_dir():
         return ("systemctl", "reboot")
     if Path("/run/openrc").is_dir():
         is_openrc_init = Path("/proc/1/comm").read_text().strip() == "openrc-init"
         return ("openrc-shutdown", "--reboot", "now") if is_openrc_init else ("reboot",)
-    raise FleetError("the machine runs neither systemd nor OpenRC, so Kairos cannot reboot it")
+    raise OperationError("the machine runs neither systemd nor OpenRC, so Kairos cannot reboot it")
 
 
 def _start_ticks(process: str) -> int:

@@ -17,7 +17,6 @@ from kairos_core.cluster.machine_names import safe_name
 from kairos_core.host.damaged_files import read_json
 from kairos_core.interfaces.job import Activity
 from kairos_core.model import Cause, FindingKind
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import write_padded
 from kairos_fleet.rollout import cordons, lock, rules
 from kairos_fleet.rollout.activities import rollout_activities
@@ -30,6 +29,7 @@ from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findi
 from kairos_fleet.rollout.view import View, still_preparing
 from kairos_fleet.storage import Blobs
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.transfers.retry import StallTimer
 
@@ -192,7 +192,7 @@ class Rollouts:
         return await self._blobs.downloads.complete(blob, lambda: self.fetch(order, blob), has_source=has_source)
 
     async def fetch(self, order: Order, blob: Blob) -> Path:
-        """Fetch a rollout's file from the administrator's machine or a peer, once per site. Raises FleetError."""
+        """Fetch a rollout's file from the administrator's machine or a peer, once per site. Raises OperationError."""
         view = self.view()
         steps = {peer: view.step(peer, order) for peer in view.alive if order.applies_to(peer)}
         holders = [peer for peer, step in steps.items() if step not in (None, Step.PREPARING, Step.FAILED)]
@@ -200,9 +200,9 @@ class Rollouts:
         others = [peer for peer, step in steps.items() if step in (None, Step.PREPARING)]
         try:
             return await self._blobs.fetch(blob, [*holders, *source], others=others)
-        except FleetError:
+        except OperationError:
             # A restore or an undo names no source, and a member that has kept the file may still be preparing.
-            with suppress(FleetError):
+            with suppress(OperationError):
                 return await self._blobs.fetch(blob, view.alive.difference(holders, source))
             raise
 
@@ -271,7 +271,7 @@ class Rollouts:
         try:
             await finish_in_thread(self._save, state)
             self._save_error = ""
-        except FleetError as error:
+        except OperationError as error:
             if str(error) != self._save_error:
                 logger.warning("rollouts cannot continue on this machine: %s", error)
             self._save_error = str(error)
@@ -319,7 +319,7 @@ class Rollouts:
         try:
             if (await asyncio.wait([work], timeout=timeout))[0]:
                 return work.result()
-            raise FleetError(f"the step {task.work} has not ended after {(timeout or 0) / 60:.0f} min")
+            raise OperationError(f"the step {task.work} has not ended after {(timeout or 0) / 60:.0f} min")
         finally:
             if work.cancel():
                 self._abandoned.add(work)
@@ -341,11 +341,15 @@ class Rollouts:
             await self._callbacks.take_backup()
         elif task.work is Work.WAIT:
             await asyncio.sleep(TURN_TIMEOUT)
-            raise FleetError(f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min")
+            raise OperationError(
+                f"{', '.join(map(view.name, task.machines))}: no result after {TURN_TIMEOUT / 60:.0f} min"
+            )
         elif task.work is Work.WAIT_FOR_MASTERS:
             await asyncio.sleep(MASTER_TIMEOUT)
             names = list_names(view, task.machines)
-            raise FleetError(f"{names}: this master has been offline or not ready for {MASTER_TIMEOUT / 60:.0f} min")
+            raise OperationError(
+                f"{names}: this master has been offline or not ready for {MASTER_TIMEOUT / 60:.0f} min"
+            )
         elif task.work is Work.WAIT_FOR_PREPARATION:
             assert order is not None
             await self._wait_for_preparation(order)
@@ -357,7 +361,10 @@ class Rollouts:
         return None
 
     async def _wait_for_preparation(self, order: Order) -> None:
-        """Raise FleetError if a preparation hangs. A download may take any time: it fails by itself if it stalls."""
+        """Raise OperationError if a preparation hangs.
+
+        A download may take any time: it fails by itself if it stalls.
+        """
         timer = StallTimer(PREPARE_TIMEOUT)
         while True:
             await asyncio.sleep(PREPARE_TIMEOUT / 30)
@@ -369,7 +376,7 @@ class Rollouts:
                     if (await self._blobs.downloads_of(peer)).total:
                         timer.reset()
             if timer.is_over:
-                raise FleetError(
+                raise OperationError(
                     f"{list_names(view, late)}: not prepared after {PREPARE_TIMEOUT / 60:.0f} min. "
                     f"See: kairos logs {view.name(late[0])}"
                 )

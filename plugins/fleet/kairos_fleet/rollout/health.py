@@ -8,7 +8,7 @@ import time
 
 from kairos_core import EngineState, EngineStatus, JobHost
 from kairos_core.model import READY_TIMEOUT
-from kairos_fleet.errors import FleetError
+from kairos_sdk.errors import OperationError
 
 CRASH_TIMEOUT = 120.0
 """Seconds after a change in which a Kubernetes that keeps exiting, or is stopped, may still recover."""
@@ -63,9 +63,9 @@ class StartWatch:
         return now - self._last_not_failed >= self._longest_failure or (is_repeated and now >= self._crash_deadline)
 
 
-def too_slow(problem: str, timeout: float = READY_TIMEOUT) -> FleetError:
+def too_slow(problem: str, timeout: float = READY_TIMEOUT) -> OperationError:
     """Return the error for a Kubernetes that runs, but has not become ready in time."""
-    return FleetError(
+    return OperationError(
         f"Kubernetes is not ready after {timeout:.0f} s: {problem.rstrip('.')}. "
         "To see why, run on that machine: kairos engine logs"
     )
@@ -79,7 +79,7 @@ async def wait_until_ready(
     crash_timeout: float = CRASH_TIMEOUT,
     needs_pod_network: bool = False,
 ) -> None:
-    """Wait until Kubernetes is ready on this machine, and stays ready. Raises FleetError with the engine's message.
+    """Wait until Kubernetes is ready on this machine, and stays ready. Raises OperationError with the engine's message.
 
     Only a Kubernetes that is starting gets the whole `timeout`. See `StartWatch` for one that fails.
     """
@@ -98,16 +98,16 @@ async def wait_until_ready(
         else:
             since = None
         if watch.has_failed(status.state, now):
-            raise FleetError(f"Kubernetes has failed: {status.message}")
+            raise OperationError(f"Kubernetes has failed: {status.message}")
         if now - began >= timeout + (STABLE + 10 if since else 0):
             raise too_slow(problem or status.message, timeout)
         await asyncio.sleep(POLL)
 
 
 def require_accepted_arguments(host: JobHost, earlier_error: str | None) -> None:
-    """Raise FleetError if Kubernetes is ready only because the machine has returned to its previous arguments.
+    """Raise OperationError if Kubernetes is ready only because the machine has returned to its previous arguments.
 
     `earlier_error` is the `arguments_error` from before the change, which is not the change's fault. None: unknown.
     """
     if earlier_error is not None and host.arguments_error not in ("", earlier_error):
-        raise FleetError(f"Kubernetes did not start with its new arguments: {host.arguments_error}")
+        raise OperationError(f"Kubernetes did not start with its new arguments: {host.arguments_error}")

@@ -7,9 +7,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Collection, Iterable
 from importlib import import_module
 
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
+from kairos_sdk.errors import OperationError
 
 ACTIONS = {
     "agent": "kairos_fleet.agent.action:UpgradeAgent",
@@ -59,13 +59,13 @@ class Actions:
         return self.of(kind)
 
     def of(self, kind: str) -> Action:
-        """Return the handler for a kind of rollout. Raises FleetError if this machine does not accept that kind."""
+        """Return the handler for a kind of rollout. Raises OperationError if this machine does not accept that kind."""
         if kind not in ACTIONS:
-            raise FleetError(
+            raise OperationError(
                 f"the machine's Kairos version does not know rollouts of the kind {kind}. Upgrade its agent"
             )
         if kind not in self.accepts:
-            raise FleetError(f"the machine refuses this rollout: its p2p.fleet.refuse lists {kind}")
+            raise OperationError(f"the machine refuses this rollout: its p2p.fleet.refuse lists {kind}")
         if kind not in self._created:
             module, _, name = ACTIONS[kind].partition(":")
             self._created[kind] = getattr(import_module(module), name)(self._fleet)

@@ -13,10 +13,10 @@ from kairos_fleet.cli import rollout as commands
 from kairos_fleet.cli.apply import _behind
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient
 from kairos_fleet.dashboard_actions import ACTIONS
-from kairos_fleet.errors import FleetError
 
 from kairos_core import Identity, ProtocolError
 from kairos_core.trust.signed_orders import sign_order
+from kairos_sdk.errors import OperationError
 from plugins.fleet.tests.rollout.fake_cluster import state_of, target_of
 
 
@@ -36,7 +36,7 @@ async def test_a_rollout_counts_as_running_only_until_it_halts(cluster):
     assert not rollouts.is_running("settings")
     worker = cluster.nodes[2].action
     worker.gate.clear()
-    worker.error = FleetError("no room")
+    worker.error = OperationError("no room")
     command = asyncio.create_task(cluster.start())
     await cluster.until(lambda: "w1" in cluster.log)
     assert (rollouts.is_running("settings"), rollouts.is_running("kubernetes")) == (True, False)
@@ -81,16 +81,16 @@ async def test_a_paused_rollout_finishes_its_step_and_an_aborted_one_needs_an_ex
 
 
 async def test_a_halted_rollback_does_not_make_the_failed_change_the_desired_state(cluster):
-    cluster.nodes[1].action.error = FleetError("broken")
+    cluster.nodes[1].action.error = OperationError("broken")
     assert "m2: broken. The machine has gone back" in await cluster.start()
-    cluster.nodes[0].action.error = FleetError("broken too")
+    cluster.nodes[0].action.error = OperationError("broken too")
     assert "m1: broken too" in await cluster.rollout("undo", "--yes")
     assert await cluster.current_target() == target_of(1)
     assert cluster.findings()[0].remedy.endswith("kairos rollout abort settings")
 
 
 async def test_an_undo_skips_the_same_machines_and_uses_the_same_canary_as_the_rollout(cluster):
-    cluster.nodes[3].action.version, cluster.nodes[3].action.error = 7, FleetError("broken")
+    cluster.nodes[3].action.version, cluster.nodes[3].action.error = 7, OperationError("broken")
     assert "w2: broken" in await cluster.start(canary=True)
     await cluster.rollout("resume", "--skip", "w2")
     cluster.log.clear()
@@ -157,7 +157,7 @@ async def test_a_command_fails_if_another_operator_has_started_a_rollout_meanwhi
     newest, options = cluster.signed_order(), Options(yes=True)
     proposal = Proposal(kind="settings", title="Set 4", machines=client.machines(), target=target_of(4))
     for call in ((client.amend, order, 1), (client.undo, order, options), (client.start, proposal, options)):
-        with pytest.raises(FleetError, match="another operator has just changed the rollout"):
+        with pytest.raises(OperationError, match="another operator has just changed the rollout"):
             await asyncio.to_thread(*call)
     assert cluster.signed_order() == newest
 
@@ -237,11 +237,11 @@ async def test_a_command_blames_another_operator_only_if_the_signed_order_differ
     await cluster.start()
     client = await asyncio.to_thread(RolloutClient, cluster)
     order = client.orders()["settings"]
-    with pytest.raises(FleetError, match="another operator has replaced this rollout"):
+    with pytest.raises(OperationError, match="another operator has replaced this rollout"):
         await asyncio.to_thread(client.watch, replace(order, id="earlier"))
     monkeypatch.setattr("kairos_fleet.client.rollouts.PATIENCE", -1)
     monkeypatch.setattr(client, "summaries", list)
-    with pytest.raises(FleetError, match="no longer in the cluster"):
+    with pytest.raises(OperationError, match="no longer in the cluster"):
         await asyncio.to_thread(client.watch, order)
 
 
@@ -268,14 +268,14 @@ async def test_no_wait_returns_only_when_every_machine_has_the_files(cluster, mo
 
 async def test_no_wait_fails_if_a_machine_cannot_get_the_files(cluster, monkeypatch):
     async def fetch(order):
-        raise FleetError("the disk is full")
+        raise OperationError("the disk is full")
 
     monkeypatch.setattr(cluster.nodes[-1].action, "prepare", fetch)
     assert "the disk is full" in await cluster.start(wait=False, upload=lambda: cluster.nodes[0].peer)
 
 
 async def test_a_corrected_file_replaces_the_halted_rollout_without_a_warning(cluster, capsys):
-    cluster.nodes[1].action.error = FleetError("unknown flag")
+    cluster.nodes[1].action.error = OperationError("unknown flag")
     error = await cluster.start()
     for advice in (error, cluster.findings()[0].remedy, await cluster.rollout("status")):
         assert advice.index("correct the file and apply it again") < advice.index("rollout resume")

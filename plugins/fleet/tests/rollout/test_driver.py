@@ -8,7 +8,6 @@ import time
 from types import SimpleNamespace
 
 import pytest
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout import driver
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.rules import Work
@@ -17,6 +16,7 @@ from kairos_fleet.rollout.state import TOPIC
 from kairos_core import EngineState
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.datastore.operations import finish_in_thread
+from kairos_sdk.errors import OperationError
 from plugins.fleet.tests.rollout.fake_cluster import state_of
 from tests.virtual_clock import virtual_clock
 
@@ -53,7 +53,7 @@ async def test_a_machine_that_does_not_accept_a_rollout_is_named_before_any_chan
 
 
 def test_a_machine_rejects_a_kind_of_rollout_that_its_own_settings_refuse():
-    with pytest.raises(FleetError, match=r"its p2p\.fleet\.refuse lists settings"):
+    with pytest.raises(OperationError, match=r"its p2p\.fleet\.refuse lists settings"):
         Actions(None, ("restart",)).of("settings")
 
 
@@ -86,10 +86,10 @@ async def test_a_download_may_outlast_the_time_for_a_preparation(cluster, monkey
 @pytest.mark.parametrize(
     ("error", "reason"),
     [
-        (FleetError(""), "the step apply failed with OperationError"),
+        (OperationError(""), "the step apply failed with OperationError"),
         (KeyError("secret"), "the step apply failed with KeyError"),
         (asyncio.CancelledError(), "the step apply was interrupted"),
-        (FleetError("no answer from\nhttps://user:secret@mirror"), "no answer from https://***@mirror"),
+        (OperationError("no answer from\nhttps://user:secret@mirror"), "no answer from https://***@mirror"),
     ],
 )
 async def test_every_kind_of_error_halts_the_rollout_and_publishes_no_secret(cluster, error, reason):
@@ -340,5 +340,5 @@ async def test_a_file_comes_from_a_member_that_is_still_preparing(cluster, monke
     for number, each in enumerate(rollouts):  # the hash decides which member of a site fetches first
         content = f"release {number}".encode()
         assert (await each.fetch(order, master.put(content))).read_bytes() == content
-    with pytest.raises(FleetError, match="cannot fetch the file 00000000: no member has it"):
+    with pytest.raises(OperationError, match="cannot fetch the file 00000000: no member has it"):
         await rollouts[0].fetch(order, Blob("0" * 64, 1))

@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import pytest
 from kairos_fleet.client.rollouts import Proposal, order_for
-from kairos_fleet.errors import FleetError
 from kairos_fleet.rollout.order import Mode, key_of, prefix
 from kairos_fleet.rollout.planning import Machine, plan_batches
 
 from kairos_core import PeerId
 from kairos_core.crypto.identity import Identity
 from kairos_core.trust import signed_orders
+from kairos_sdk.errors import OperationError
 
 KEY = Identity(bytes(32))
 MACHINES = [Machine(peer=PeerId(number.to_bytes(32)), name=f"w{number}") for number in range(1999)]
@@ -24,14 +24,14 @@ def order_of(count: int, batch_size: int | None):
 
 @pytest.mark.parametrize("batch_size", [None, 1, 3])
 def test_the_largest_rollout_can_still_be_aborted_and_skip_machines(batch_size):
-    with pytest.raises(FleetError, match=r"has 1,999 machines, but its signed order has room for about 1,\d\d\d"):
+    with pytest.raises(OperationError, match=r"has 1,999 machines, but its signed order has room for about 1,\d\d\d"):
         order_of(1999, batch_size)
     count = 1300
     while True:
         try:
             order = order_of(count, batch_size)
             break
-        except FleetError:
+        except OperationError:
             count -= 10
     assert count >= 1100
     skipped = " ".join(key_of(each.peer) for each in MACHINES[:60])
