@@ -199,7 +199,7 @@ image_import() {
     if ls -l /proc/[0-9]*/fd 2>/dev/null | grep -Eq -e "$archive"; then say has import; fi
 }
 
-# findings KAIROS [OPTION...]: the doctor's findings on this machine. Kairos 0.2.0 lacks the option, and reports none.
+# findings KAIROS [OPTION...]: the doctor's findings on this machine.
 findings() {
     program=$1 && shift
     say findings "$("$program" doctor --machine-only --json "$@" | tr -d '\n')"

@@ -282,7 +282,7 @@ class K3sDatastore(Datastore):
         if launch is None or not launch.is_server:
             raise EngineError("only a k3s server has the cluster's data, and none is installed on this machine.")
         if arguments is None:
-            raise EngineError("this k3s server was set up by an older Kairos. Start the agent, and try again.")
+            raise EngineError("the arguments of this k3s server are not saved yet. Start the agent, and try again.")
         configured = read_configuration(self._disk, self._parts.settings.in_force)
         with datastore_errors(f"read {ARGUMENTS}"):
             launch = replace(launch, arguments=tuple(json.loads(arguments)), configured=tuple(map(str, configured)))

@@ -189,14 +189,14 @@ async def _rollouts(call: Call) -> Response:
         for peer, name in sorted(view.names.items(), key=lambda item: item[::-1])
     ]
     rollouts = [asdict(each) for each in fleet.rollouts.summaries()]
-    # The commands of 0.3.0 fail on a rollout with an unknown key, so these fields have places of their own.
+    # The commands of 0.8.0 read these fields from places of their own.
     waiting = [each["id"] for each in rollouts if each.pop("is_waiting")]
     skip_commands = {each["id"]: each.pop("skip_command") for each in rollouts}
     return json_response(
         {
             "cluster": fleet.host.me.cluster,
             "machines": machines,
-            # Released commands fail on a machine with an unknown key.
+            # A command fails on a machine with an unknown key.
             "addresses": {
                 str(each.peer): each.address for each in fleet.host.cluster_members() if each.peer in view.names
             },

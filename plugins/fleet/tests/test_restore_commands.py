@@ -36,7 +36,16 @@ class FakeApi:
 
     def get(self, *route):
         if route == ("rollouts",):
-            return {"cluster": "kairos", "machines": [], "rollouts": [], "waiting": [], "skip_commands": {}}
+            return {
+                "cluster": "kairos",
+                "machines": [],
+                "rollouts": [],
+                "waiting": [],
+                "skip_commands": {},
+                "definition": {},
+                "differences": [],
+                "successors": {},
+            }
         if route == ("ledger", "roles"):
             return dict(self.roles)
         if route == ("fleet", "candidates"):

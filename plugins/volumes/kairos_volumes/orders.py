@@ -64,8 +64,7 @@ class Outcome(NamedTuple):
 class BackupOrder:
     """The order for the machine `owner` to take one backup. If it `accepts`, the present data ends a break.
 
-    `uid` is the `report_key` of the claim's UID. Version 0.3.0 takes all of the first value for an ID, and sends
-    neither `uid` nor `time`.
+    `uid` is the `report_key` of the claim's UID. An order in the ledger may have neither `uid` nor `time`.
     """
 
     id: str
@@ -136,7 +135,7 @@ class Restore:
     """The fields of `places.Place`: where the volume's data was when the order was given."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the signed value. Version 0.3.0 ignores an order with more keys, so new ones go into `record`."""
+        """Return the signed value. `from_json` refuses unknown keys on every machine, so new ones go into `record`."""
         value = asdict(self)
         value["record"] = {**self.record, "group": list(value.pop("group")), "action": value.pop("action")}
         for name in ("supersedes", "place"):

@@ -51,7 +51,7 @@ class Record:
 
     `uid` is that of the claim. `size` counts the bytes of the volume's files. `password` is sealed for `recipient`, the
     operator key or the token's key. `live` says why the files may be from different moments; empty if consistent.
-    `order` is the ID of the order that asked for the backup, if any. Version 0.3.0 ignores the fields after `order`.
+    `order` is the ID of the order that asked for the backup, if any. A stored record may lack the fields after it.
     """
 
     claim: str

@@ -136,7 +136,7 @@ async def _fetch(call: Call) -> Response:
     except TimeoutError:
         return json_response({"done": False, "received": _transfers(call).blobs.store.received(blob)})
     except OutageError as error:
-        if _body(call).get("waits") is not True:  # a command of 0.5.0 would ask again at once, for ever
+        if _body(call).get("waits") is not True:  # the command has already waited for these sources
             raise
         received = _transfers(call).blobs.store.received(blob)
         return json_response({"done": False, "received": received, "outage": str(error)})

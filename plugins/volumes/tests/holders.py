@@ -20,7 +20,6 @@ from kairos_core import ClusterInfo, KairosError, Member, TransportError
 from kairos_core.model import Role
 from kairos_sdk.blobs import store
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.errors import OperationError
 from kairos_sdk.host import files
 from kairos_sdk.peers.messages import answer
 from kairos_testing.jobs import FakeJobHost
@@ -46,7 +45,6 @@ class Machine(FakeJobHost):
         self.topics = site.topics
         self.settings = VolumeSettings(speed_mb=0, **settings)
         self.skew = 0
-        self.is_old = False
         self.restart()
 
     def restart(self):
@@ -88,13 +86,7 @@ class Machine(FakeJobHost):
 
     async def handle(self, stream, request):
         self.site.requests.append((self.number, request["request"]))
-        if self.is_old and request["request"] in ("copy", "abandon", "hand_over"):
-            raise OperationError("the Kairos version on this machine does not know the request")
-        reply = await self.parts.handle(stream.peer, request, stream)
-        if self.is_old and request["request"] == "backups":
-            records = [{"text": each["text"], "signature": each["signature"]} for each in reply["records"]]
-            return {"records": records, "more": reply["more"]}
-        return reply
+        return await self.parts.handle(stream.peer, request, stream)
 
     def set_online(self, is_online):
         self.me = replace(self.me, alive=is_online)
@@ -118,7 +110,7 @@ class Machine(FakeJobHost):
 
     async def take(self, target, content, name="db"):
         blob = self.put(content)
-        request = {"request": "take", "file": [blob.digest, blob.size], "uid": name and f"uid-{name}"}
+        request = {"request": "take", "file": [blob.digest, blob.size], "uid": f"uid-{name}"}
         await self.parts.ask(target.peer, request)
 
     async def back_up(self, targets, *contents, name="db", **fields):
@@ -190,7 +182,7 @@ class Site:
 
     async def on_volumes(self, caller, request):
         volumes = [each for each in self.volumes.values() if request.get("claim") in (None, each["claim"])]
-        if "claims" in request and not self.master.is_old:
+        if "claims" in request:
             volumes = [each for each in volumes if each["claim"] in request["claims"]]
             return {"volumes": volumes, "is_enabled": True, "is_selection": True}
         return {"volumes": volumes, "is_enabled": True, "cluster_uid": self.uid}
@@ -199,7 +191,7 @@ class Site:
         """Let some time pass, and then let each online holder do its regular work."""
         self.now += seconds
         for machine in list(self.machines.values()):
-            if machine.me.alive and not machine.is_old:
+            if machine.me.alive:
                 CURRENT.set(machine)
                 await machine.holder.expire()
                 machine.holder.repair.observe_machines()

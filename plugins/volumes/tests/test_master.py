@@ -441,9 +441,8 @@ async def test_a_deletion_between_two_pages_hides_no_other_volume(world):
     world.add_volumes(*names)
     await world.cluster.delete(CLAIM, names[0])
     await world.until_field("path", {name: f"/data/{name}" for name in names[1:]})
-    assert [each["name"] for each in (await world.ask(skip=PAGE, after=f"default/{names[-2]}"))["volumes"]] == names[
-        -1:
-    ]
+    page = await world.ask(skip=PAGE, after=f"default/{names[-2]}")
+    assert [each["name"] for each in page["volumes"]] == names[-1:]
 
 
 async def test_the_provisioner_follows_a_claim_from_its_creation_to_its_deletion(world, monkeypatch, tmp_path):

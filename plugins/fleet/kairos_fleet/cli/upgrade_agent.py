@@ -31,7 +31,7 @@ from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.host.releases import Release
 
-_TOO_OLD = "is too old for this command, or still starting. Upgrade it on that machine"
+_NOT_REPORTED = "is still starting, or lacks the plugin fleet. Upgrade it on that machine"
 
 
 @click.command()
@@ -181,7 +181,7 @@ def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Mac
     for machine in client.machines():
         inventory = inventories.get(str(machine.peer), {})
         if inventory.get("install") != "archive":
-            advice = ADVICE.get(inventory.get("install", ""), _TOO_OLD)
+            advice = ADVICE.get(inventory.get("install", ""), _NOT_REPORTED)
             click.echo(f"Warning: {machine.name} is left out of the upgrade: its agent {advice}.", err=True)
             continue
         archive = archives.get(inventory["arch"])

@@ -68,7 +68,7 @@ def take_backups(
         else:
             order = _send_order(client, volume, planned.get(claim) or secrets.token_hex(4), accepts=accepts)
             report = _wait_for_backup(client, volume, order, wait, move)
-            names.append(report["order"].partition("-")[0])  # 0.3.0 reports the whole signed value
+            names.append(report["order"])
             found = _taken_for(client, volume, names[-1:])
         if found is None:
             failures.append(f"cannot back up {claim}: {report['error'] or _why_not_listed(client)}")
@@ -131,7 +131,7 @@ def _wait_for_backup(
     def is_done(latest: Document) -> bool:
         if move is not None:
             require_not_cancelled(client, move)
-        if latest["report"] and latest["report"]["order"].startswith(tuple(names)):
+        if latest["report"] and latest["report"]["order"] in names:
             return True
         if owner_of(latest) != order.owner and not latest["is_switching"]:
             raise ControlError(

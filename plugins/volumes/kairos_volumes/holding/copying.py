@@ -137,7 +137,7 @@ class Copying:
         for entry, record in offered.items():
             if entry.digest not in held:
                 new.setdefault(Series.of(record), []).append(entry)
-        wanted = self._expiry.would_keep(claim, new, holding.forgotten or 0)
+        wanted = self._expiry.would_keep(claim, new, holding.forgotten)
         failure = None
         for entry in reversed(in_order(offered)):  # the room may not be enough for all
             record = offered[entry]

@@ -6,8 +6,7 @@
 {"request": "received", "uid"}                 {"done", "total"}: bytes of the new files of a running backup
 {"request": "abandon", "uid"}                  delete the files of a backup that has failed
 
-"room" with a UID starts a backup. Version 0.3.0 sends no UID, so all its running backups count as one.
-The request "backups" is described in `listing.py`, and "copy" in `copying.py`.
+"room" with a UID starts a backup. The request "backups" is described in `listing.py`, and "copy" in `copying.py`.
 """
 
 from __future__ import annotations
