@@ -33,7 +33,8 @@ ON_REQUEST = ("kairos_app/cli/diagnosis/doctor_requests.py", "kairos_failover/ri
 IN_THE_BRIDGE = {
     "kairos_app/builtin/machine_health/": "machine-health",
     **{
-        f"kairos_apps/{name}.py": "apps" for name in ["entry", "job", "lan_only", "listing", "master", "plan", "states"]
+        f"kairos_apps/{name}.py": "apps"
+        for name in ["closed_domains", "entry", "job", "lan_only", "listing", "master", "plan", "states"]
     },
     "kairos_fleet/": "fleet",
     "kairos_images/": "images",

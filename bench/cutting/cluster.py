@@ -31,8 +31,8 @@ STEADY = 20
 LOAD_BALANCER_INTERVAL = 10.0
 """Seconds between two updates by the fake ServiceLB. k3s is faster, but more polls would load the cluster."""
 
-_OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True, "vpn": {"firewall": True}}
-"""The settings that `kairos create-config` adds to the defaults."""
+_OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True}
+"""The settings of a user's cluster, where those of the test kit differ."""
 
 _LABELS = {
     "shop": ("app", "shop"),

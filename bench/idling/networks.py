@@ -20,8 +20,8 @@ TIMEOUT = 600.0
 
 _KEY = "/etc/kairos/operator.key"
 _IMAGE = "/run/tmp/shop.tar"
-_OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True, "vpn": {"firewall": True}}
-"""The settings that `kairos create-config` adds to the defaults."""
+_OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True}
+"""The settings of a user's cluster, where those of the test kit differ."""
 
 
 async def start_without_kubernetes(lab: Lab, program: str) -> None:

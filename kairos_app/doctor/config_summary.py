@@ -63,7 +63,7 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         nodes_to_start=max(p2p.nodes_to_start, terms.quorum or 1),
         masters=p2p.auto.ha_masters + 1,
         engine=p2p.plugins.engine or DEFAULT_OFFERS[Kind.ENGINE],
-        dns=p2p.dns,
+        dns=p2p.dns is not False,
         vpn_subnet=p2p.vpn_subnet,
         warnings=config.warnings,
         settings=config.settings,

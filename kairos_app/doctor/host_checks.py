@@ -49,7 +49,7 @@ from kairos_sdk.firewall.iptables import read_all_rules
 from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
 from kairos_sdk.firewall.reserved_ports import node_addresses
-from kairos_sdk.firewall.rules import examine_closed, examine_open, is_of_kairos
+from kairos_sdk.firewall.rules import examine_closed, is_of_kairos
 from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.host.nftables import find_nft
@@ -222,12 +222,11 @@ def examine_kubernetes_ports(
     """Yield findings on whether Kubernetes' ports are reachable only through the VPN, and pods at all."""
     if previews:
         ports = port_filter_of(config, plugins, previews)
-        if wants_firewall(config) and ports.is_effective:
+        has_firewall = wants_firewall(config) and ports.is_effective
+        if has_firewall:
             yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
-        else:
-            yield from examine_open(ports, machine.ruleset, machine.lan)
         if ports.interface and ports.inbound.has_custom_cni:
-            filtered = ports.uplinks(machine.lan, None) if wants_firewall(config) else ()
+            filtered = ports.uplinks(machine.lan, None) if has_firewall else ()
             yield from examine_native_routing(ports, all_routes(), filtered)
 
 

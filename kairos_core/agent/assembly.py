@@ -34,6 +34,7 @@ from kairos_core.registry.builtin_names import (
     FIREWALL_JOB,
     FIREWALL_PLUGIN,
     feature_of,
+    has_default_firewall,
     is_used_by_kubernetes,
     runs_over_overlay,
     switches,
@@ -194,8 +195,13 @@ def make_networks(config: Config | None, plugins: PluginRegistry) -> tuple[Netwo
     return tuple(offer.create(settings) for offer in plugins.offers(Kind.NETWORK).values())
 
 
-def remove_jobs(config: Config | None, plugins: PluginRegistry, state: Path = DEFAULT_STATE) -> list[str]:
-    """Undo the changes that plugin background jobs made to this machine; return the steps done. Raises KairosError."""
+def remove_jobs(
+    config: Config | None, plugins: PluginRegistry, state: Path = DEFAULT_STATE, *, has_kubernetes: bool = False
+) -> list[str]:
+    """Undo the changes that plugin background jobs made to this machine; return the steps done. Raises KairosError.
+
+    While the machine `has_kubernetes`, the changes that protect it stay.
+    """
     done: list[str] = []
     for offer in plugins.offers(Kind.JOB).values():
         try:
@@ -204,6 +210,8 @@ def remove_jobs(config: Config | None, plugins: PluginRegistry, state: Path = DE
             continue
         except KairosError as error:
             logger.warning("the changes of the job %r are not undone: %s", offer.name, error)
+            continue
+        if has_kubernetes and job.protects_kubernetes:
             continue
         with contextlib.suppress(ConfigError):
             done += job.remove_with_state(state)
@@ -273,10 +281,10 @@ def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[
     if "elastic-ip" in lacking and kind == "node":
         reason = disabled.get("elastic-ip", "no plugin offers kubevip")
         yield f"kubevip.eip is set, but {reason}; the elastic IP is not used"
-    if "dns" in lacking:
+    if "dns" in lacking and p2p.dns:  # by default, names depend on the plugin
         reason = disabled.get("dns", "the job 'names' is not installed or not in p2p.plugins.jobs")
         yield f"DNS names are enabled (p2p.dns), but {reason}"
-    if "overlay" in lacking and kind == "node" and wants_firewall(config):
+    if "overlay" in lacking and kind == "node" and wants_firewall(config) and not has_default_firewall(config):
         yield "p2p.vpn.firewall is on, but this node has no VPN, so Kubernetes' ports stay open"
     passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
     can_find = any(offer.kind is Kind.DISCOVERY and feature_of(offer) not in passive for offer in offers)

@@ -24,6 +24,7 @@ from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Pre
 from kairos_core.registry.builtin_names import (
     elastic_ips,
     feature_of,
+    has_default_firewall,
     is_used_by_kubernetes,
     overlay_settings,
     runs_over_overlay,
@@ -142,6 +143,7 @@ def closed_ports_of(config: Config, plugins: PluginRegistry, roles: Iterable[tup
         endpoints=_union((elastic_ips(config), filter(None, (plan.attachment.endpoint for plan, _ in listed)))),
         vpn_networks=(str(vpn.pool),) if vpn else (),
         offered_networks=tuple(str(route) for route in vpn.routes if route.prefixlen) if vpn else (),
+        is_default=has_default_firewall(config),
     )
 
 

@@ -12,6 +12,7 @@ from kairos_core.config import Config
 from kairos_core.config.sections import P2P, Auto, Plugins, Vpn
 from kairos_core.crypto.token import format_token, new_token
 from kairos_core.interfaces.service_settings import ServiceSettings
+from kairos_core.registry.builtin_names import without_network_defaults
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
 from kairos_core.settings import SecretStr
@@ -37,10 +38,12 @@ def with_network(config: Config, installed: PluginRegistry, secret: bytes | None
 
     return replace(
         config,
+        settings=without_network_defaults(config.settings),
         p2p=P2P(
             network_token=SecretStr(format_token(new_token(pick))),
             auto=Auto(enable=False),
             minimum_nodes=1,
+            dns=False,
             vpn=Vpn(create=False),
             plugins=Plugins(discovery=(), engine=engine),
         ),

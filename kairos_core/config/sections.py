@@ -55,7 +55,10 @@ class Vpn(Settings):
         default=IPv4Network("10.1.0.0/24"), description="The VPN's subnet; the same on every node (extension)."
     )
     interface: TunnelName = setting(default=DEFAULT_TUNNEL, description="Name of the tunnel interface (extension).")
-    firewall: bool = setting(default=False, description="Allow Kubernetes ports only from the VPN (extension).")
+    firewall: bool | None = setting(
+        default=None,
+        description="Allow Kubernetes ports only from the VPN; unset: true if the nodes talk through it (extension).",
+    )
     port: int = setting(default=0, ge=0, le=65535, description="The tunnel's UDP port; 0: a random one (extension).")
 
     @property
@@ -155,7 +158,7 @@ class P2P(Settings):
         default=None, repr=False, description="The operator public key; overrides the one in the token (extension)."
     )
     role: OptionalRole = setting(default=None, description="Force the role of this node; empty: automatic.")
-    dns: bool = setting(default=False, description="Provide DNS names such as node-2.kairos.")
+    dns: bool | None = setting(default=None, description="Provide DNS names such as node-2.kairos; unset: true.")
     loglevel: LogLevel = setting(default="info", description="The log level: debug, info, warning or error.")
     vpn: Vpn = setting(default_factory=Vpn, description="The VPN between the nodes.")
     minimum_nodes: int | None = setting(

@@ -141,7 +141,7 @@ class VpnSettings(Settings):
     mtu: int | None = setting(default=None, ge=MIN_MTU, le=MAX_MTU)
     """The tunnel's MTU, from 1280 to 1420. Default: the smallest MTU of this machine's LAN interfaces minus 80, but
     at least 1360 if the pods have IPv6."""
-    firewall: bool = False
+    firewall: bool = True
     """Whether to block Kubernetes' ports for all traffic from outside the VPN. Works with any network plugin."""
 
     def __post_init__(self) -> None:

@@ -7,7 +7,9 @@ other formats that contain such a name.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from dataclasses import replace
 from ipaddress import ip_address
 from typing import Any
 
@@ -128,7 +130,7 @@ def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
         "elastic-ip": config.kubevip.enabled,
         "global-discovery": not p2p.disable_dht,
         "relaying": bool(p2p.relays),
-        "dns": p2p.dns,
+        "dns": p2p.dns is not False,
     }
 
 
@@ -204,8 +206,27 @@ def uses_multicast_dns(config: Config) -> bool:
 
 
 def wants_firewall(config: Config) -> bool:
-    """Return True if the configuration enables the firewall, which allows Kubernetes' ports only through the VPN."""
-    return config.p2p is not None and config.p2p.vpn.firewall and config.p2p.vpn.used
+    """Return True unless the settings rule out the firewall, which allows Kubernetes' ports only through the VPN."""
+    return config.p2p is not None and config.p2p.vpn.firewall is not False and config.p2p.vpn.used
+
+
+def has_default_firewall(config: Config) -> bool:
+    """Return True if no setting says whether the firewall is on."""
+    return config.p2p is not None and config.p2p.vpn.firewall is None
+
+
+def added_api_names(config: Config) -> list[str]:
+    """Return the names and addresses that the user has added to the certificate of k3s' API server."""
+    return re.findall(r"--tls-san[= ](\S+)", " ".join(config.k3s.args))
+
+
+def without_network_defaults(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Turn off what only a `p2p` block could turn off: the names, and the filter for the applications' ports."""
+    changed = dict(settings)
+    for section, key in (("p2p", "dns"), ("p2p.apps", "private")):
+        if hasattr(settings.get(section), key):
+            changed[section] = replace(settings[section], **{key: False})
+    return changed
 
 
 def wants_approved_routes(config: Config) -> bool:

@@ -55,6 +55,8 @@ class PortFilter(ClosedPorts):
     @property
     def is_effective(self) -> bool:
         """Whether the firewall has any effect: there are ports to close, and Kubernetes uses a VPN."""
+        if self.is_default and self.outside_bindings:
+            return False
         return bool(self.interface and self.inbound.ports)
 
     @property
@@ -111,7 +113,7 @@ class PortFilter(ClosedPorts):
     def trusted_rules(self, uplinks: Sequence[str]) -> Iterator[str]:
         """Yield the rules that accept replies, and all packets from the VPN, this machine and its pods."""
         yield "ct direction reply accept"
-        yield from (f'iifname "{name}" accept' for name in ("lo", self.interface, *POD_INTERFACES))
+        yield from (f'iifname "{name}" accept' for name in ("lo", self.interface, *POD_INTERFACES) if name)
         # Pods behind any other CNI plugin. On an uplink, a pod's source address is forged.
         inside = "".join(f'iifname != "{name}" ' for name in uplinks)
         yield from (f"{inside}{_family(network)} saddr {network} accept" for network in self.networks)
@@ -227,23 +229,6 @@ def examine_bindings(wanted: PortFilter) -> Iterator[Finding]:
         )
         remedy = "set p2p.vpn.firewall: false, or let Kubernetes use the VPN. Then restart the agent"
         yield Finding(_CHECK, Severity.WRONG, message, remedy, kind=_BLOCKS_NODES)
-
-
-def examine_open(possible: PortFilter, ruleset: Ruleset | None, lan: Sequence[LanAddress]) -> Iterator[Finding]:
-    """Yield a warning if Kubernetes' ports may be reachable at a public address of this machine."""
-    for address in (each for each in lan if _address(each.host).is_global):
-        packets = {
-            port: Packet(*first_port(port), address.interface, destination=address.host)
-            for port in possible.inbound.ports
-        }
-        ports = [port for port, packet in packets.items() if passage(ruleset or (), packet) is not Passage.SHUT]
-        if ports:
-            remedy = "set p2p.vpn.firewall: true and restart the agent"
-            if not possible.interface:
-                remedy = "in this machine's firewall, allow them only from the other nodes"
-            message = f"{', '.join(ports)} may be open to the Internet at {address.host}"
-            yield Finding(_CHECK, Severity.NOTE, message, remedy, code="kubernetes-ports-public")
-            return
 
 
 def _address(host: str) -> IPv4Address | IPv6Address:

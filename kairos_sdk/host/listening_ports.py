@@ -24,6 +24,7 @@ __all__ = ["Port", "check_ports"]
 
 _TABLES = ("tcp", "tcp6", "udp", "udp6")
 _LISTENS = "0A"  # TCP_LISTEN, linux/include/net/tcp_states.h
+_ESTABLISHED = "01"
 _WORDS = 4
 """How many words of a command line are searched for the executable, which may follow an interpreter and its flags."""
 _ANCESTORS = 16
@@ -53,6 +54,16 @@ class Holder:
     pid: int
     name: str
     programs: frozenset[str]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Connection:
+    """A TCP connection between this machine's `address` and `port`, and a `peer`. A closed one stays for a minute."""
+
+    address: str
+    port: int
+    peer: str
+    is_open: bool
 
 
 def check_ports(
@@ -108,6 +119,14 @@ def is_accepted_here(connection: socket.socket) -> bool:
     port = connection.getsockname()[1]  # a firewall may masquerade the address
     # The kernel lists its sockets in parts, and may skip one while others close.
     return any(_endpoint(row[2])[1] == port for _ in range(3) for row in _tcp_rows())
+
+
+def tcp_connections() -> Iterator[Connection]:
+    """Yield the TCP connections of this network namespace."""
+    for row in _tcp_rows():
+        if row[3] != _LISTENS:
+            address, port = _endpoint(row[1])
+            yield Connection(address=address, port=port, peer=_endpoint(row[2])[0], is_open=row[3] == _ESTABLISHED)
 
 
 def _tcp_rows() -> Iterator[list[str]]:

@@ -76,9 +76,9 @@ class Network:
         """Return a node's cloud-config. `p2p` adds or replaces keys of that section.
 
         `sections` are more top-level sections, such as `kubeadm`. The DHT is disabled unless `bootstrap` is set, so the
-        node never uses the public DHT.
+        node never uses the public DHT. Names are off unless `dns` is set: outside a lab, they would change /etc/hosts.
         """
-        block: dict[str, Any] = {"network_token": self.token}
+        block: dict[str, Any] = {"network_token": self.token, "dns": False}
         if not p2p.get("bootstrap"):
             block["disable_dht"] = True
         if self.minimum_nodes is not None:

@@ -102,8 +102,7 @@ def test_create_config_prints_a_configuration_that_is_valid_without_edits() -> N
     assert token.kairos is not None
     assert token.kairos.quorum == 3
     assert list(yaml.safe_load(text)) == ["p2p"]
-    assert config.p2p.vpn.firewall
-    assert config.p2p.dns
+    assert (config.p2p.vpn.firewall, config.p2p.dns) == (None, None)  # the defaults are in the code
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ CUSTOM_CNI = {
 
 def filter_for(engine, settings):
     plugins = load_plugins()
-    text = Network.new(2).cloud_config(sections={engine: settings}, plugins={"engine": engine})
+    text = Network.new(2).cloud_config(sections={engine: settings}, vpn={"firewall": True}, plugins={"engine": engine})
     config = parse_config([("test", text)], plugins.sections())
     return port_filter_of(config, plugins, preview_roles(config, plugins, possible_roles(config, plugins)))
 

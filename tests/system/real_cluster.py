@@ -152,6 +152,7 @@ async def cluster_of(
         p2p = yaml.safe_load(await kairos(laptop, "create-config", "--nodes", str(nodes)))["p2p"] | blocks.pop(
             "p2p", {}
         )
+        p2p.setdefault("dns", None)  # the product's default, instead of the test kit's
         network = Network(nodes, masters - 1, p2p.pop("network_token"))
         Agent(laptop).configure(network.cloud_config(**p2p))
         await laptop.start("kairos", "bridge", "--config", CONFIG, env=KEY)

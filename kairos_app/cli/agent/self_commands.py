@@ -31,6 +31,7 @@ def self_group() -> None:
 @self_group.command("test")
 def run_self_test() -> None:
     """Check that this installation works: import every plugin, and open a TLS stream on loopback."""
+    from kairos_app.cli.upgrade_checks.refusal import self_test_refusal
     from kairos_app.install.plugin_choice import prepare_running_tree
     from kairos_app.install.self_test import self_test
 
@@ -39,6 +40,8 @@ def run_self_test() -> None:
     importlib.invalidate_caches()
     for line in self_test():
         click.echo(line)
+    if refusal := self_test_refusal():
+        raise ControlError(refusal)
 
 
 def _refuse_old_cluster() -> None:

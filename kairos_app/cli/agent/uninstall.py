@@ -74,9 +74,9 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
 ) -> None:
     """Remove the agent's service from this machine.
 
-    Kubernetes, the identity and the ledger are kept, so a reinstalled agent is the same node. Until then, a Kubernetes
-    that uses the VPN cannot start again. --purge deletes them too, but never a Kubernetes that Kairos has neither set
-    up nor adopted. Running the command again changes nothing.
+    Kubernetes with its firewall rules, the identity and the ledger are kept, so a reinstalled agent is the same node.
+    Until then, a Kubernetes that uses the VPN cannot start again. --purge deletes them too, but never a Kubernetes that
+    Kairos has neither set up nor adopted. Running the command again changes nothing.
     """
     check_selected_cluster(is_disruptive=root == HERE and not relay)
     if purge and root != HERE:
@@ -108,7 +108,7 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
         done += _purge(installation, agent, state, Path(init.log) if init and init.log else None)
     else:
         done += installation.uninstall(purge=False) if installation else []
-    done += _remove_jobs(agent, state) if root == HERE else []
+    done += _remove_jobs(agent, state, is_purged=purge) if root == HERE else []
     click.echo("\n".join(done) if done else "nothing to remove")
     if done and not purge and root == HERE:
         _report_what_stays(agent, removes_command=bool(context.get("removes_command")))
@@ -179,11 +179,12 @@ def _stop_without_kairos(service: str) -> str:
     return f"{sudo}rc-service {service} stop; {sudo}rc-update delete {service} default"
 
 
-def _remove_jobs(agent: AgentService | None, state: Path) -> list[str]:
-    """Undo the changes of the firewall and of plugin jobs; return the steps done. Raises KairosError."""
-    done = asyncio.run(remove_port_filter(state))
+def _remove_jobs(agent: AgentService | None, state: Path, *, is_purged: bool) -> list[str]:
+    """Undo the changes of the jobs; return the steps done. Kubernetes' ports stay closed. Raises KairosError."""
     config, plugins = configuration(agent.configs if agent else ())
-    return done + remove_jobs(config, plugins, state)
+    has_kubernetes = not is_purged and bool(_kubernetes_service(config, plugins))
+    done = [] if has_kubernetes else asyncio.run(remove_port_filter(state))
+    return done + remove_jobs(config, plugins, state, has_kubernetes=has_kubernetes)
 
 
 def _purge(installation: Installation | None, agent: AgentService | None, state: Path, log: Path | None) -> list[str]:
@@ -199,7 +200,7 @@ def _purge(installation: Installation | None, agent: AgentService | None, state:
         DEFAULT_RUN,
         logs,
         networks,
-        remove_jobs=lambda: remove_jobs(config, plugins, state),
+        remove_jobs=lambda: remove_jobs(config, plugins, state, has_kubernetes=True),
     )
     done = asyncio.run(remove_all(remains))
     with contextlib.suppress(OSError):  # with a different --state, it contained only the engine's record

@@ -18,6 +18,7 @@ from kairos_app.install.network_files import with_applied
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.registry import load_plugins
+from kairos_core.system import IS_LINUX
 
 
 @click.command()
@@ -62,6 +63,11 @@ def validate(files: tuple[Path, ...], as_json: bool, allow_missing_plugins: bool
 def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool) -> tuple[list[str], list[str]]:
     """Return the errors in the choice of plugins, and all warnings. Raises ConfigError for other errors."""
     checked = check_config(documents, allow_missing=allow_missing_plugins)
+    if IS_LINUX:
+        from kairos_app.cli.upgrade_checks.refusal import upgrade_refusal
+
+        if refusal := upgrade_refusal(documents):
+            return [refusal], []  # `kairos deploy` shows only the last lines
     problems = checked.problems
     warnings = [*checked.warnings, *header_warnings(documents)]
     if allow_missing_plugins:

@@ -7,29 +7,26 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from kairos_apps.lan_only import examine_lan_only
 from kairos_apps.listing import (
     NOT_SERVED,
     PRIVATE_PORTS,
-    SERVICE_PORTS,
     TOPIC,
     WORKLOAD_HEALTH,
     Outage,
-    applications,
     health_entry,
     outages_in,
     responsible_master,
 )
 from kairos_apps.settings import AppSettings
 from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream, VpnSettings
-from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 
 if TYPE_CHECKING:
+    from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode
     from kairos_apps.master import IngressPublisher
     from kairos_apps.monitor import Monitor
 
@@ -67,7 +64,8 @@ class AppsJob(Job):
         from kairos_apps.master import IngressPublisher
         from kairos_apps.monitor import Monitor
 
-        self._publisher = IngressPublisher(host)
+        ports = host.job(PRIVATE_PORTS)
+        self._publisher = IngressPublisher(host, is_closed=isinstance(ports, PrivatePortsJob) and ports.is_default)
         self._monitor = Monitor(host, self._publisher)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -189,54 +187,44 @@ class AppsService(PeerService):
 
 
 class PrivatePortsJob(Job):
-    """Closes the applications' ports outside the VPN, or warns while they are open on a public address."""
+    """Closes the applications' ports to the internet, or to everything but the VPN."""
+
+    protects_kubernetes = True
 
     def __init__(self, settings: AppSettings | None = None) -> None:
-        self._is_private = (settings or AppSettings()).private
-        self._host: JobHost | None = None
+        self._private = (settings or AppSettings()).private
+
+    @property
+    def is_default(self) -> bool:
+        """True if the user has not said who may reach the applications."""
+        return self._private is None
 
     async def run(self, host: JobHost) -> None:
         if host.is_bridge:  # it must not touch the table of an agent on the same machine
             return
-        self._host = host
         marker = host.state_directory / PRIVATE_PORTS
-        if self._is_private:
-            from kairos_apps.private_ports import keep_ports_closed
+        if self._private is False:
+            if marker.exists():
+                self.remove()
+                marker.unlink()
+            return
+        if self.is_default:
+            await host.wait_until(lambda: host.engine_state is not EngineState.ABSENT)
+            from kairos_sdk.engine.foreign import wait_while_foreign
 
-            marker.touch()
-            await keep_ports_closed(host)
-        elif marker.exists():
-            self.remove()
-            marker.unlink()
+            await wait_while_foreign(host)  # its applications are not ours to close
+        from kairos_apps.private_ports import keep_ports_closed
 
-    def examine(self) -> Sequence[Finding]:
-        if self._is_private or self._host is None or self._host.engine_state is EngineState.ABSENT:
-            return ()
-        public = [each.host for each in lan_addresses() if ip_address(each.host).is_global]
-        return list(_exposed(self._host, public[0])) if public else ()
+        marker.touch()
+        await keep_ports_closed(host, admits_lan=self.is_default)
+
+    def check_upgrade(self, node: UpgradedNode) -> Iterator[Interruption]:
+        """Return the applications that an upgrade would close to the internet."""
+        from kairos_apps.upgrade_check import public_applications
+
+        return public_applications(node)
 
     def remove(self) -> Sequence[str]:
         from kairos_apps.private_ports import open_ports
 
         return open_ports()
-
-
-def _exposed(host: JobHost, address: str) -> Iterator[Finding]:
-    """Yield a finding for the applications, and for each LoadBalancer Service, on a public address of this node."""
-    remedy = "set p2p.apps.private: true and restart the agent"
-    if applications(host):
-        message = f"the applications may be open to the Internet, on ports 80 and 443 of {address}"
-        yield Finding("web ports", Severity.NOTE, message, remedy, code="applications-public")
-    entry = responsible_master(host, SERVICE_PORTS)[1]
-    if ":" in address and not entry.get("has_ipv6"):  # many homes have public IPv6 addresses, but few clusters use them
-        return
-    with suppress(TypeError, ValueError):
-        for name, numbers in entry.get("balancers", ()):
-            ports = clean(", ".join(map(str, numbers)), 100)
-            message = f"the Service {clean(name, 130)} may be open to the Internet at {address} (ports: {ports})"
-            yield Finding(
-                "open Services", Severity.NOTE, message, remedy, code="service-public", subject=clean(name, 130)
-            )
-    if more := _count(entry, "more"):
-        message = f"{more} more LoadBalancer Services may be open to the Internet at {address}"
-        yield Finding("open Services", Severity.NOTE, message, remedy, code="more-services-public")

@@ -28,7 +28,7 @@ SERVICE_PORTS = "service-ports"
 """The topic in which each master lists the ports that Services open on the nodes."""
 
 PRIVATE_PORTS = "private-ports"
-"""A file in the state directory, with the node ports that stay open. Without it, a start never runs nft."""
+"""A job, and its file in the state directory, which has the node ports that stay open while it closes the others."""
 
 WEB_PORTS = (80, 443)
 

@@ -1,4 +1,4 @@
-"""Closes the ports that Kubernetes serves on a node to everything but the VPN.
+"""Closes the ports that Kubernetes serves on a node to the internet, or to everything but the VPN.
 
 Host ports, k3s' ServiceLB and node ports all translate the destination, so such packets never reach an input chain, or
 the port list of a host's firewall. The rules recognize them by that translation. A new Service is therefore closed from
@@ -17,10 +17,12 @@ from kairos_apps.listing import PRIVATE_PORTS, SERVICE_PORTS, WEB_PORTS, respons
 from kairos_core import Inbound, JobHost, NetworkError
 from kairos_core.host.lan_addresses import LanAddress, default_interface, lan_addresses
 from kairos_sdk.firewall.boot_service import BootService
-from kairos_sdk.firewall.port_filter import check_interval, with_interfaces
+from kairos_sdk.firewall.internet import private_networks, public_addresses
+from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, check_interval, with_interfaces
 from kairos_sdk.firewall.rules import POD_INTERFACES, PortFilter, format_chains
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import read_or_empty, write_file
+from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import remove_table
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
@@ -46,30 +48,32 @@ def format_table(  # noqa: PLR0913 - the keyword arguments are optional
     cluster: PortFilter | None = None,
     lan: Sequence[LanAddress] = (),
     default: str | None = None,
+    admits_lan: bool = False,
 ) -> str:
     """Return the nft commands that create the table.
 
     `interface` is the VPN's. `node_ports` lead to ports 80 and 443, and `open_ports` to Services of the type NodePort.
     `cluster` has the ranges of pods, Services and the VPN. `default` is the interface of the default route.
+    With `admits_lan`, private source addresses pass, and so does everything that Kubernetes does not redirect.
     """
     cluster = cluster or PortFilter(interface=interface, inbound=Inbound())
     trusted = list(cluster.trusted_rules(cluster.uplinks(lan, default)))
     web = _port_set((*WEB_PORTS, *node_ports))
     exempt = ALL_NODE_PORTS if open_ports is None else _port_set(open_ports)
     restrict = [*trusted, "ct state related accept"]
+    if admits_lan:
+        restrict += (f"{_family(str(each))} saddr {each} accept" for each in private_networks(lan))
     if exempt:
         restrict.append(f"meta l4proto {{ tcp, udp, sctp }} ct original proto-dst {{ {exempt} }} accept")
-    chains = {
-        "restrict": (*restrict, "counter drop"),
-        "routed": cluster.routed_rules(lan, default),
+    chains: dict[str, Iterable[str]] = {"restrict": (*restrict, "counter drop"), "translated": _translated(cluster)}
+    if not admits_lan:
+        chains["routed"] = cluster.routed_rules(lan, default)
         # A program may also listen on these ports itself. UDP is for HTTP/3.
-        "prerouting": (
+        chains["prerouting"] = (
             "type filter hook prerouting priority dstnat - 10; policy accept;",
             *trusted,
             f"meta l4proto {{ tcp, udp }} th dport {{ {web} }} fib daddr type local counter drop",
-        ),
-        "translated": _translated(cluster),
-    }
+        )
     return format_chains(TABLE, chains)
 
 
@@ -80,11 +84,14 @@ def _translated(cluster: PortFilter) -> Iterator[str]:
     yield "ct status & dnat == 0 accept"
     yield f"meta mark & {KUBE_PROXY_MARK} != 0 jump restrict"  # a Service without a selector can lead anywhere
     for network in (*cluster.inbound.networks, *cluster.vpn_networks):
-        family = "ip6" if ":" in network else "ip"
-        yield f"{family} daddr {network} jump restrict"
+        yield f"{_family(network)} daddr {network} jump restrict"
     yield from (f'fib daddr oifname "{name}" accept' for name in _NOT_OF_PODS)
-    for name in (cluster.interface, *POD_INTERFACES):  # a CNI plugin may have its own pod range
+    for name in filter(None, (cluster.interface, *POD_INTERFACES)):  # a CNI plugin may have its own pod range
         yield f'fib daddr oifname "{name}" jump restrict'
+
+
+def _family(network: str) -> str:
+    return "ip6" if ":" in network else "ip"
 
 
 def _port_set(ports: Iterable[object]) -> str:
@@ -92,12 +99,14 @@ def _port_set(ports: Iterable[object]) -> str:
     return ", ".join(map(str, sorted({port for port in ports if type(port) is int and 0 < port < 65536})))
 
 
-async def keep_ports_closed(host: JobHost) -> None:
+async def keep_ports_closed(host: JobHost, *, admits_lan: bool) -> None:
     """Keep the table loaded until cancelled. It stays while Kubernetes runs without the agent. Raises NetworkError."""
     record = host.state_directory / PRIVATE_PORTS
     cluster = PortFilter.of(await host.closed_ports())
-    if not cluster.interface:
+    if not cluster.interface and not admits_lan:
         raise NetworkError("p2p.apps.private is on, but Kubernetes does not use the VPN. Remove the setting")
+    while admits_lan and find_nft() is None and not public_addresses(lan_addresses()):  # noqa: ASYNC110
+        await asyncio.sleep(CHECK_INTERVAL)  # a node in a LAN needs no nftables, and k3s may bring it
     kernel = KernelReconciler()
     boot = BootService(BOOT_SERVICE)
     try:
@@ -113,11 +122,12 @@ async def keep_ports_closed(host: JobHost) -> None:
                     cluster=with_interfaces(cluster),
                     lan=lan_addresses(),
                     default=default_interface(),
+                    admits_lan=admits_lan,
                 )
                 kernel.want("apps", DesiredState(tables={TABLE: table}))
                 await kernel.load_tables()
                 if reason := kernel.table_failures.get(TABLE):
-                    raise NetworkError(f"p2p.apps.private is on, but the ports are open: {reason}. Install nftables")
+                    raise NetworkError(f"the applications' ports cannot be closed: {reason}. Install nftables")
                 await boot.save(table, record)
                 await _wait_for_other_ports(host, listed, interval)
     finally:
@@ -157,5 +167,5 @@ def open_ports() -> list[str]:
     """Delete the table and its boot service, and return the steps done. Raises ServiceError."""
     done = []
     if remove_table(TABLE):
-        done.append(f"removed the nftables table {TABLE}: the applications are no longer restricted to the VPN")
+        done.append(f"removed the nftables table {TABLE}: the applications' ports are open")
     return done + BootService(BOOT_SERVICE).remove()

@@ -23,12 +23,6 @@ CHECK = "reserved ports"
 MAX_OPEN = 3000
 """Node ports that the entry lists, at 3 bytes each. Kubernetes' default range has 2,768."""
 
-MAX_BALANCERS = 30
-"""LoadBalancer Services that the entry names, at up to 160 bytes each. It counts the others."""
-
-MAX_SHOWN = 8
-"""Ports of a Service that the entry lists."""
-
 MAX_FINDINGS = 10
 
 
@@ -43,7 +37,6 @@ class Service(NamedTuple):
     ports: tuple[tuple[str, int, int], ...]
     addresses: tuple[str, ...]
     source_ranges: tuple[IPv4Network, ...]
-    has_ipv6: bool
 
 
 def read_service(item: Object) -> Service | None:
@@ -64,7 +57,6 @@ def read_service(item: Object) -> Service | None:
         ports=ports,
         addresses=addresses[:MAX_OPEN],
         source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_OPEN] if ":" not in each),
-        has_ipv6="IPv6" in (spec.get("ipFamilies") or ()),
     )
 
 
@@ -92,7 +84,7 @@ class ServicePorts(Controller):
         has_host_ports = any(map(_is_balancer, services.values())) and self._has_service_lb()
         # After a restart, only the last entry has the ports of a Service that cannot be read.
         earlier = self._open_ports() if table.problems.keys() - services.keys() else ()
-        entry = entry_for(services, has_host_ports=has_host_ports, earlier=earlier)
+        entry = entry_for(services, earlier=earlier)
         self.host.publish(SERVICE_PORTS, entry)
         if not self._reserved:
             inbound = (await self.host.closed_ports()).inbound
@@ -171,37 +163,24 @@ def _first_port(service: Service, among: Container[tuple[str, int]]) -> tuple[st
     return next(((protocol, port) for protocol, port, _ in service.ports if (protocol, port) in among), None)
 
 
-def entry_for(services: Mapping[str, Service], *, has_host_ports: bool, earlier: Sequence[int] = ()) -> dict[str, Any]:
+def entry_for(services: Mapping[str, Service], *, earlier: Sequence[int] = ()) -> dict[str, Any]:
     """Return a master's ledger entry. The plugin's README describes the format.
 
     The `earlier` node ports stay open, unless one of the `services` has them.
     """
     open_ports = set(earlier).difference(node_port for each in services.values() for _, _, node_port in each.ports)
-    balancers = []
-    for key, service in sorted(services.items()):
+    for service in services.values():
         if service.type == "NodePort":
             open_ports.update(node_port for _, port, node_port in service.ports if port not in WEB_PORTS)
-        elif service.type == "LoadBalancer" and not _is_ingress_controller(key, service):
-            ports = [port for _, port, _ in service.ports] if has_host_ports and _is_balancer(service) else []
-            ports += [node_port for _, _, node_port in service.ports if node_port]
-            if ports:
-                balancers.append([key, list(dict.fromkeys(ports))[:MAX_SHOWN]])
-    entry: dict[str, Any] = {
-        "open": sorted(open_ports - {0})[:MAX_OPEN],
-        "balancers": balancers[:MAX_BALANCERS],
-        "more": len(balancers[MAX_BALANCERS:]),
-    }
-    if any(each.type == "LoadBalancer" and each.has_ipv6 for each in services.values()):
-        entry["has_ipv6"] = True
-    return entry
+    return {"open": sorted(open_ports - {0})[:MAX_OPEN]}
 
 
 def limit_findings(entry: Mapping[str, Any]) -> Iterator[Finding]:
     """Yield a finding if an entry has no room for more node ports."""
     if len(entry["open"]) >= MAX_OPEN:
         message = (
-            f"the Services have reached the limit of {MAX_OPEN} node ports: nodes with p2p.apps.private close those "
-            f"above {entry['open'][-1]} outside the VPN"
+            f"the Services have reached the limit of {MAX_OPEN} node ports: those above {entry['open'][-1]} "
+            "are as private as a LoadBalancer Service"
         )
         remedy = Remedy("Give some Services the type ClusterIP. See: ", Command("kubectl get services -A"))
         yield Finding(CHECK, Severity.NOTE, message, remedy, code="too-many-node-ports")
@@ -210,11 +189,6 @@ def limit_findings(entry: Mapping[str, Any]) -> Iterator[Finding]:
 def _is_balancer(service: Service) -> bool:
     """Return True for a Service of the cluster's default load balancer."""
     return service.type == "LoadBalancer" and not service.has_class
-
-
-def _is_ingress_controller(key: str, service: Service) -> bool:
-    """Recognize k3s' Traefik. Every cluster has it, and it matters only once there are applications."""
-    return key.startswith("kube-system/") and all(port in WEB_PORTS for _, port, _ in service.ports)
 
 
 def _is_of_service_lb(daemon_set: Object) -> bool | None:

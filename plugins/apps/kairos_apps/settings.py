@@ -8,6 +8,8 @@ from kairos_core import Settings, setting
 class AppSettings(Settings):
     """The section `p2p.apps`."""
 
-    private: bool = setting(
-        default=False, description="Open ports 80 and 443, LoadBalancer Services and host ports only to the VPN."
+    private: bool | None = setting(
+        default=None,
+        description="Who reaches Ingresses, LoadBalancer Services and host ports. True: the VPN; false: the internet "
+        "too; unset: the VPN and private addresses.",
     )

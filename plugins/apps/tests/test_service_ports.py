@@ -6,14 +6,10 @@ from ipaddress import IPv4Network
 
 import msgpack
 import pytest
-from kairos_apps import job
-from kairos_apps.job import PrivatePortsJob
 from kairos_apps.listing import SERVICE_PORTS
-from kairos_apps.service_ports import MAX_BALANCERS, MAX_OPEN, ServicePorts, entry_for, limit_findings, read_service
-from kairos_apps.settings import AppSettings
+from kairos_apps.service_ports import MAX_OPEN, ServicePorts, entry_for, limit_findings, read_service
 
 from kairos_core import EngineState, Inbound, SecretStr
-from kairos_core.host.lan_addresses import LanAddress
 from kairos_core.interfaces.job import ClosedPorts, ClusterInfo, ReservedPort
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_testing.jobs import FakeJobHost
@@ -28,9 +24,9 @@ def service(key, kind, ports, **spec):
     return {"apiVersion": "v1", "kind": "Service", "metadata": {"name": name, "namespace": namespace}, "spec": spec}
 
 
-def entry(*items, has_host_ports):
+def entry(*items):
     services = {"{namespace}/{name}".format(**each["metadata"]): read_service(each) for each in items}
-    return entry_for({key: each for key, each in services.items() if each}, has_host_ports=has_host_ports)
+    return entry_for({key: each for key, each in services.items() if each})
 
 
 SERVICES = (
@@ -59,38 +55,15 @@ def host(tmp_path):
     return made
 
 
-def test_only_the_type_node_port_stays_open_and_only_service_lb_opens_the_services_own_port():
-    with_service_lb = [["default/closed", [5433]], ["default/db", [5432, 31000]], ["default/other", [31001]]]
-    assert entry(*SERVICES, has_host_ports=True) == {"open": [31002], "balancers": with_service_lb, "more": 0}
-    assert entry(*SERVICES, has_host_ports=False)["balancers"] == [["default/db", [31000]], ["default/other", [31001]]]
+def test_only_the_type_node_port_stays_open():
+    assert entry(*SERVICES) == {"open": [31002]}
 
 
 def test_the_largest_list_fits_into_a_ledger_entry():
     ports = {number: number for number in range(30000, 34000)}
-    balancers = [service(f"{'n' * 63}/{number:063}", "LoadBalancer", ports) for number in range(100)]
-    largest = entry(service("default/all", "NodePort", ports), *balancers, has_host_ports=True)
+    largest = entry(service("default/all", "NodePort", ports))
     assert set(range(30000, 32768)) <= set(largest["open"])
-    assert largest["more"] == 100 - MAX_BALANCERS
     assert len(msgpack.packb(largest)) < 16_000
-
-
-@pytest.mark.parametrize(
-    ("address", "family", "count"),
-    [("1.2.3.4", "IPv4", 3), ("2a01::1", "IPv6", 3), ("2a01::1", "IPv4", 0), ("192.168.1.7", "IPv4", 0)],
-)
-async def test_each_load_balancer_is_reported_on_a_public_address(host, monkeypatch, address, family, count):
-    monkeypatch.setattr(job, "lan_addresses", lambda: [LanAddress("eth0", address)])
-    services = [{**each, "spec": {**each["spec"], "ipFamilies": [family]}} for each in SERVICES]
-    host.publish(SERVICE_PORTS, entry(*services, has_host_ports=True))
-    ports = PrivatePortsJob(AppSettings())
-    await ports.run(host)
-    messages = [each.message for each in ports.examine()]
-    assert len(messages) == count
-    if count:
-        assert f"the Service default/db may be open to the Internet at {address} (ports: 5432, 31000)" in messages
-
-    host.publish(SERVICE_PORTS, {"balancers": [["a", 5]], "more": "x"})
-    assert not ports.examine()
 
 
 async def test_a_master_names_the_services_that_list_a_port_of_the_nodes(host, tmp_path):
@@ -153,7 +126,7 @@ async def test_a_service_that_is_unreadable_at_the_start_keeps_its_open_port(hos
         task = asyncio.create_task(ServicePorts(host, IPv4Network("10.1.0.0/24")).run())
         try:
             async with asyncio.timeout(60):
-                await host.wait_until(lambda: "balancers" in host.published(SERVICE_PORTS)[host.me.peer])
+                await host.wait_until(lambda: "is_stale" not in host.published(SERVICE_PORTS)[host.me.peer])
         finally:
             task.cancel()
             with suppress(asyncio.CancelledError):
@@ -163,5 +136,5 @@ async def test_a_service_that_is_unreadable_at_the_start_keeps_its_open_port(hos
 
 @pytest.mark.parametrize(("count", "codes"), [(2768, []), (MAX_OPEN + 1, ["too-many-node-ports"])])
 def test_node_ports_that_do_not_fit_into_the_entry_are_reported(count, codes):
-    listed = entry_for({}, has_host_ports=False, earlier=range(20000, 20000 + count))
+    listed = entry_for({}, earlier=range(20000, 20000 + count))
     assert [each.code for each in limit_findings(listed)] == codes

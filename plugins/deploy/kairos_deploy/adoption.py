@@ -148,7 +148,6 @@ class Adoption:
             self._options.choices,
             nodes=len(self._machines),
             masters=sum(each.is_server for each in self._surveys.values()),
-            dns=bool(self._options.choices.dns),  # it would change the cluster's Corefile
             engine="k3s",
             k3s_version=first.version,
             adopted=first.cluster,

@@ -84,6 +84,8 @@ def inbound_of(launch: Launch) -> Inbound:
 
 
 def _bindings(launch: Launch) -> tuple[tuple[str, str], ...]:
+    if not any(argument_value(launch.effective, flag) for flag in ("node-ip", "flannel-iface")):
+        return (("replace_args", "true"),)  # k3s then takes the interface of the default route
     flags = ["node-ip", "advertise-address"]
     if not launch.has_custom_cni:
         flags.append("node-external-ip" if launch.master.is_on("flannel-external-ip") else "flannel-iface")

@@ -68,7 +68,7 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
     if signer is not None:
         signer.set_value(RECORDS + name, addresses)
     client.put(addresses, "ledger", "values", RECORDS + name)  # older versions read only this
-    click.echo(f"{name}.{DOMAIN} resolves to {', '.join(addresses)} on every machine with p2p.dns: true")
+    click.echo(f"{name}.{DOMAIN} resolves to {', '.join(addresses)} on every machine")
 
 
 @group.command("remove")

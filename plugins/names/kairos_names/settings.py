@@ -12,7 +12,7 @@ DNS_PORT = 53
 class Switch(Settings):
     """The setting `p2p.dns`, which enables DNS names."""
 
-    dns: bool = setting(default=False, description="Give machines and pods names such as node-2.kairos.")
+    dns: bool = setting(default=True, description="Give machines and pods names such as node-2.kairos.")
 
 
 class NamesSettings(Settings):

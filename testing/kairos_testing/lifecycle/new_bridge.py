@@ -24,11 +24,11 @@ PAUSE = 50.0
 """Seconds between two looks, each with another bridge. A machine may need 180 to publish a problem."""
 
 _WITHOUT_KIND = """
-    applications-public cannot-close-connections cloud-config-rejected cluster-not-found configuration-warning
+    cannot-close-connections cloud-config-rejected cluster-not-found configuration-warning
     dht-unreachable double-nat elastic-ip-differs elastic-ip-interface-differs elastic-ip-outside kubernetes-stopped
-    masters-far-apart members-unreachable more-services-public more-volume-restores mtu-too-small-for-ipv6
+    masters-far-apart members-unreachable more-volume-restores mtu-too-small-for-ipv6
     names-conflict no-common-ip-version not-elected path-relayed pending-approval pods-through-flannel
-    port-mapping-refused relay-needs-linux revoked service-public sites-unnamed stage-running symmetric-nat
+    port-mapping-refused relay-needs-linux revoked sites-unnamed stage-running symmetric-nat
     two-symmetric-nats udp-blocked vpn-drops vpn-relayed vpn-subnet-unknown wireguard-unknown
 """
 LOCAL_CODES = frozenset(_WITHOUT_KIND.split())

@@ -25,7 +25,6 @@ URL, PAGE = "https://shop.kairos", "Welcome to the shop"
 OPEN = ("open", "shop", "--yes", "--no-open", "--timeout", "5m")
 CURL = ("curl", "-sSf", "--noproxy", "*", "--max-time", "20")
 
-PUBLIC = "3ffe:1::1"
 """An address that counts as public. Its network was shut down (RFC 3701), and it exists only in the lab."""
 
 TRANSLATION = """table inet host_ports { chain prerouting {
@@ -75,8 +74,6 @@ async def test_a_name_a_certificate_and_private_ports(lab):
     await eventually(lambda: node.run("sh", "-c", "kairos open | grep https://shop.kairos"), 60)
 
     await until_served(outsider, node.ipv4)
-    await node.run("ip", "address", "add", f"{PUBLIC}/64", "dev", "eth0", "nodad")
-    assert "set p2p.apps.private: true" in (await run("doctor", check=False)).stdout
     await agent.stop()
     agent.configure(network.cloud_config(dns=True, apps={"private": True}))
     await agent.start()

@@ -291,7 +291,7 @@ async def test_a_machine_behind_an_ssh_jump_host_can_be_deployed_and_updated(sit
 
     await eventually(lambda: node.run("grep", "node.kairos", "/etc/hosts"), 60)
     node.path("/etc/sudoers").write_text("pi ALL=(ALL) NOPASSWD: ALL\n")
-    site.file(CONFIG).write_text(site.file(CONFIG).read_text().replace("dns: true", "dns: false"))
+    site.file(CONFIG).write_text(site.file(CONFIG).read_text().replace("\np2p:\n", "\np2p:\n  dns: false\n"))
     before = await snapshot(node)
     assert "--update replaces it" in (await site.sh("kairos deploy node")).stdout
     assert await snapshot(node) == before

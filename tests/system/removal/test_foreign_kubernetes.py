@@ -11,7 +11,7 @@ from tests.system.removal.test_purge import tables
 
 pytestmark = pytest.mark.system
 
-OF_KUBERNETES = {"kairos_firewall", "kairos_reserved"}
+OF_KUBERNETES = {"kairos_apps", "kairos_firewall", "kairos_reserved"}
 
 
 async def test_only_the_ports_of_an_own_kubernetes_are_closed_and_uninstall_warns_of_the_vpn() -> None:
@@ -22,7 +22,7 @@ async def test_only_the_ports_of_an_own_kubernetes_are_closed_and_uninstall_warn
         theirs.parent.mkdir(parents=True)
         theirs.touch()
         agent = Agent(machine)
-        agent.configure(Network.new(1).cloud_config(vpn={"firewall": True}))
+        agent.configure(Network.new(1).cloud_config())
         await agent.start()
         await until([agent], lambda seen: seen[0]["me"]["engine"] == "failed", 90, "a refusal")
         assert "foreign-kubernetes" in (await machine.run("kairos", "doctor", "--json", check=False)).stdout

@@ -124,7 +124,7 @@ async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))
     network = Network.new(2)
-    agents = await launch(machines, network, vpn=ON, plugins={"jobs": [], "disabled": ["firewall"]})  # no effect
+    agents = await launch(machines, network, plugins={"jobs": [], "disabled": ["firewall"]})  # no effect
     seen = await until(agents, all_ready, FORMED, "a cluster")
     master, worker = agents if seen[0]["me"]["role"] == "master" else agents[::-1]
     address = seen[agents.index(master)]["me"]["address"]
@@ -136,7 +136,7 @@ async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled
 
     await master.stop(signal.SIGTERM)
     assert not await connects(neighbor, master.machine.ipv4)
-    master.configure(network.cloud_config())
+    master.configure(network.cloud_config(vpn={"firewall": False}))
     await master.start()
     await until_table(master.machine, is_loaded=False)
     assert await connects(neighbor, master.machine.ipv4)
@@ -152,12 +152,14 @@ async def test_without_nft_the_cluster_forms_with_a_firewall_warning(lab: Lab) -
     await shell(machine, "touch /run/nothing", f"mount --bind /run/nothing {nft}")  # no longer executable
     agents = await launch([machine], Network.new(1), vpn=ON)
     (status,) = await until(agents, lambda seen: all_ready(seen) and bool(seen[0]["warnings"]), FORMED, "a warning")
-    assert "Kubernetes' ports are open: the nft command is missing" in status["warnings"][0]
+    assert "cannot close Kubernetes' ports: the nft command is missing" in status["warnings"][0]
     finding = (await doctor(agents[0]))["VPN firewall"]
     assert (finding["verdict"], "install the package nftables" in finding["remedy"]) == ("wrong", True)
     await shell(machine, f"umount {nft}")
     await until_table(machine, is_loaded=True)
 
     await agents[0].stop(signal.SIGTERM)
-    assert TABLE in (await machine.run("kairos", "uninstall")).stdout
+    await machine.run("kairos", "uninstall")
+    assert await has_table(machine)
+    assert TABLE in (await machine.run("kairos", "uninstall", "--purge", "--yes", timeout=FORMED)).stdout
     assert not await has_table(machine)

@@ -67,7 +67,7 @@ async def test_the_ports_are_closed_before_kubernetes_starts_and_nothing_stays_b
     node.path("/etc/systemd/system/k3s.service.d/record.conf").write_text(RECORD_TABLES)
     await sh(node, "systemctl enable flush")
     network = Network.new(1)
-    with_firewall = network.cloud_config(vpn={"firewall": True}, apps={"private": True})
+    with_firewall = network.cloud_config()
     await run_agent(node, with_firewall)
 
     assert {"kairos_firewall", "kairos_apps"} <= set((await tables_when_k3s_starts(node)).split())
@@ -77,11 +77,13 @@ async def test_the_ports_are_closed_before_kubernetes_starts_and_nothing_stays_b
     node.path(SAVED).write_text("table inet kairos_firewall { damaged")
     assert "kairos_firewall" not in await tables_when_k3s_starts(node)
 
-    await run_agent(node, network.cloud_config())
+    await run_agent(node, network.cloud_config(vpn={"firewall": False}, apps={"private": False}))
     assert await leftovers(node) == ""
 
     await run_agent(node, with_firewall)
     assert "kairos-firewall.service" in await leftovers(node)
     await sh(node, "kairos uninstall")
+    assert {"kairos_firewall", "kairos_apps"} <= set((await tables_when_k3s_starts(node)).split())
+    await sh(node, "kairos uninstall --purge --yes")
     assert await leftovers(node) == ""
     assert not {"kairos_firewall", "kairos_apps"} & set((await sh(node, "nft list tables")).split())

@@ -58,7 +58,7 @@ async def fleet(lab: Lab) -> Fleet:
     *machines, last = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "node-3", "laptop")))
     laptop = Agent(last)
     network = Network(3, token=yaml.safe_load(await kairos(laptop, "create-config --nodes 3"))["p2p"]["network_token"])
-    agents = await launch(machines, network, vpn={"accept_routes": "approved"})
+    agents = await launch(machines, network, vpn={"accept_routes": "approved", "firewall": False})
     laptop.configure(network.cloud_config())
     await bridge(laptop)
     seen = await until([*agents, laptop], settled, DEADLINE, "a cluster")

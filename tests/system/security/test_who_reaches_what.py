@@ -1,5 +1,6 @@
 """On real Kubernetes, the table "Who reaches what" in security.md is true, and no Service takes a port of the nodes.
 
+The file has only the token, as in the README, and the nodes have public addresses, like rented servers.
 A "no" could come from a broken set-up. So root must reach everything, and at the end the same visitors must get through
 without the firewall and without the guest's rules.
 """
@@ -35,7 +36,7 @@ pytestmark = [
 SECURITY = Path(__file__).parents[3] / "docs/explanation/security.md"
 
 CELLS = {(True, True): "yes", (False, False): "no", (True, False): "unless private", (False, True): "only if private"}
-"""The table's words, by whether something is reached without and with `p2p.apps.private`."""
+"""The table's words, by whether something is reached by default and with `p2p.apps.private: true`."""
 
 IMAGE = f"{REGISTRY}/shop:1"
 SHOP_PAGE = "the operator's image"
@@ -98,7 +99,7 @@ class Addresses:
 async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_with_the_nodes(forks):
     distribution = await distribution_with_addons()
     async with (
-        cluster_of(forks, 2, distribution=distribution, elects=False) as cluster,
+        cluster_of(forks, 2, distribution=distribution, elects=False, p2p={"vpn": {}}) as cluster,
         nullcontext() if distribution.engine == "k3s" else service_lb(cluster.kubectl),
     ):
         addresses = await addresses_of(cluster)
@@ -134,10 +135,12 @@ async def test_the_table_of_who_reaches_what_is_true_and_reserved_ports_stay_wit
 
         await cluster.restart_with(apps={"private": True})
         await until_none_succeeds(columns["neighbor"], targets[INGRESS].attempts)
-        await until_none_succeeds(stranger, public_targets[INGRESS].attempts)
         compare_with_manual(by_default, await observe())
 
         await check_without_rules(cluster, targets, columns, phone)
+        for row in (API, KUBELET, INGRESS, BALANCER, BALANCER_NODE_PORT, HOST):
+            at_public_address = [each for each in public_targets[row].attempts if f"//{public[0].ipv4}:" in each]
+            await until_all_succeed(stranger, at_public_address)
 
 
 def documented_table():

@@ -125,7 +125,7 @@ async def make_scene(lab: Lab) -> Scene:
     before = [await read_pieces(machine) for machine in (gate, shop)]
     network, routes = Network.new(1), ["192.168.50.0/24", "fd50::/64"]
     vpn = {"exit_node": True, "routes": routes, "forward": True, "firewall": True}
-    agents = await launch([gate], network, role="master", vpn=vpn)
+    agents = await launch([gate], network, role="master", vpn=vpn, apps={"private": False})
     agents += await launch([shop], network, role="none", vpn={"accept_routes": routes}, peers=[f"{gate.ipv4}:7373"])
     seen = await until(agents, lambda seen: all("attached" in each["milestones"] for each in seen), STARTED, "the VPN")
     await gate.run("kairos", "vpn", "peer", "add", "phone", "--public-key", base64.b64encode(bytes(range(32))).decode())

@@ -1,0 +1,1 @@
+"""Finds what the defaults of this version would stop, before it replaces a machine's agent."""

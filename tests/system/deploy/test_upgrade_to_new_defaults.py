@@ -1,0 +1,149 @@
+"""Clusters of 0.8.0 are upgraded, and lose no request to the defaults that close ports.
+
+The engine is the fake k3s, unless KAIROS_TEST_ENGINE selects another.
+"""
+
+import json
+import os
+import sys
+from contextlib import asynccontextmanager
+
+import pytest
+
+from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.ingress import ingress_object
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually
+from kairos_testing.lab import LabError
+from kairos_testing.lab.hosting import Hosting
+from tests.released.sources import COMMITS
+from tests.system.conftest import build_released_archive
+from tests.system.deploy.conftest import TIMEOUT
+from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop, kubernetes_starts
+from tests.system.engines import distribution_with_addons, provide_ingress
+from tests.system.security.test_defaults import PAGE, serve_like_service_lb
+from tests.system.security.visitors import daemon_set
+
+pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.acceptance, pytest.mark.timeout(2400)]
+
+IS_REAL = bool(os.environ.get("KAIROS_TEST_ENGINE"))
+FILE = ".config/kairos/kairos.yaml"
+
+API_CLIENT = """
+import http.client, ssl, sys, time
+connection = http.client.HTTPSConnection(sys.argv[1], 6443, timeout=20, context=ssl._create_unverified_context())
+while True:
+    connection.request("GET", "/ping")
+    connection.getresponse().read()
+    time.sleep(0.5)
+"""
+"""Keeps its connection, like a dashboard or a pipeline's controller. It exits at the first failure."""
+
+
+@pytest.fixture(scope="module")
+def old(libraries, tmp_path_factory):
+    return build_released_archive(COMMITS["0.8.0"], tmp_path_factory.mktemp("release"), libraries)
+
+
+def request(address, host):
+    return f"curl -sf --noproxy '*' -m 20 -H 'Host: {host}' http://{address} | grep -q '{PAGE}'"
+
+
+async def deploy_application(site, host):
+    """Deploy one node with an application. Return its public address, and a host on the internet."""
+    node = await site.add("node")
+    hosting = await Hosting.start(site.lab)
+    public = await hosting.add_public_device(node)
+    stranger = await hosting.add_server("stranger")
+    if IS_REAL:
+        distribution = await distribution_with_addons()
+        await site.install_kubernetes(distribution)
+    else:
+        site.publish_fake_k3s()
+    await site.sh("kairos deploy node")
+    ingress = ingress_object("web", host)
+    if IS_REAL:
+        kubectl = Kubectl.with_kubeconfig(node, (await node.run("/usr/local/bin/kairos", "get-kubeconfig")).stdout)
+        await provide_ingress(distribution, kubectl)
+        script = f"mkdir /www; echo '{PAGE}' >/www/index.html; exec httpd -f -h /www -p 8080"
+        container = {"image": BUSYBOX, "imagePullPolicy": "Never", "command": ["sh", "-c", script]}
+        spec = {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]}
+        service = {"apiVersion": "v1", "kind": "Service", "metadata": ingress["metadata"], "spec": spec}
+        await kubectl.apply(daemon_set("default", "web", container), service, ingress)
+    else:
+        status = json.loads((await node.run("/usr/local/bin/kairos", "status", "--json")).stdout)
+        await serve_like_service_lb(node, status["me"]["address"], ingress)
+    await eventually(lambda: stranger.run("sh", "-c", request(public.ipv4, host)), TIMEOUT)
+    await eventually(lambda: site.sh(f"kairos open | grep {host}"), TIMEOUT)
+    return public.ipv4, stranger
+
+
+@asynccontextmanager
+async def losing_no_request(machine, command):
+    """Repeat a request during the block, and check afterwards that each one was answered."""
+    log = machine.path("/run/requests")
+    script = f"while :; do if {command}; then echo answered; else echo lost; fi >>/run/requests; sleep 0.5; done"
+    client = await machine.start("sh", "-c", script, log="requests")
+    yield
+    seen = len(log.read_text().split())
+    await machine.run("sh", "-c", f"until [ $(wc -l </run/requests) -gt {seen + 1} ]; do sleep 0.2; done", timeout=90)
+    await client.kill()
+    assert set(log.read_text().split()) == {"answered"}
+
+
+async def until_closed(machine, address, host):
+    async def check():
+        if not (await machine.run("sh", "-c", request(address, host), check=False, timeout=60)).code:
+            raise LabError(f"{host} still answers at {address}")
+
+    await eventually(check, 120)
+
+
+async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site, old):
+    await install_on_laptop(site, old)
+    settings = "  network_token: $(kairos generate-token --nodes 1)\n  minimum_nodes: 1\n  disable_dht: true"
+    await site.sh(f'umask 077; mkdir -p .config/kairos; echo "#cloud-config\np2p:\n{settings}" >{FILE}')
+    public, stranger = await deploy_application(site, "shop.kairos")
+    [node] = site.machines
+    neighbor = await site.lab.add("neighbor")
+    starts = await kubernetes_starts(site)
+    api_client = await neighbor.start(sys.executable, "-ISc", API_CLIENT, node.ipv4, log="api-client")
+
+    async with losing_no_request(neighbor, request(node.ipv4, "shop.kairos")):
+        await install_on_laptop(site, site.archive)
+        refused = await site.sh("kairos deploy --update node", check=False)
+        assert refused.code == 1
+        assert f"close Kubernetes' ports to {neighbor.ipv4}" in refused.stderr
+        assert "upgrade again: p2p: {vpn: {firewall: false}}" in refused.stderr
+        assert builds(site) == {old.parent.name}
+
+        site.file(FILE).write_text(site.file(FILE).read_text().replace("p2p:\n", "p2p:\n  vpn: {firewall: false}\n"))
+        await site.sh("kairos deploy --update node")
+        assert builds(site) == {site.archive.parent.name}
+        await until_closed(stranger, public, "shop.kairos")
+
+    assert api_client.is_running
+    assert await kubernetes_starts(site) == starts
+    await eventually(lambda: node.run("grep", "node.kairos", "/etc/hosts"), 60)
+
+
+async def test_a_public_site_stays_open_in_an_upgrade_that_the_old_version_starts(site, old):
+    await install_on_laptop(site, old)
+    public, stranger = await deploy_application(site, "blog.example.org")
+    starts = await kubernetes_starts(site)
+    upgrade = f"kairos upgrade agent {await copy_to_laptop(site, site.archive)} --yes"
+
+    async with losing_no_request(stranger, request(public, "blog.example.org")):
+        refused = await site.sh(upgrade, check=False)
+        assert refused.code == 1
+        assert "close blog.example.org to the internet" in refused.stderr
+        assert "upgrade again: p2p: {apps: {private: false}}" in refused.stderr
+        assert builds(site) == {old.parent.name}
+
+        await site.sh("echo 'p2p: {apps: {private: false}}' >public.yaml && kairos apply public.yaml --yes")
+        await site.sh(upgrade)
+        assert builds(site) == {site.archive.parent.name}
+    assert await kubernetes_starts(site) == starts
+
+    await site.sh("kairos apply --unset p2p.apps.private --yes")
+    await until_closed(stranger, public, "blog.example.org")
+    await eventually(lambda: site.sh("kairos doctor | grep -F 'p2p: {apps: {private: false}}'"), 120)
