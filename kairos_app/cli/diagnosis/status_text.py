@@ -30,6 +30,9 @@ version of Kubernetes that another tool has installed.
 DOWN = "down"
 """The label of `Job.facts` that names the applications that are down. The short status shows it too."""
 
+UNCOPIED = ("backup copies", "volume copies")
+"""The labels of `Job.facts` that say that backups are only on their own machine. The short status shows them too."""
+
 MAX_MESSAGES = 8
 """The maximum number of machine messages below the short table."""
 
@@ -50,9 +53,10 @@ def format_status(status: StatusDocument) -> str:
     down = (
         [Colored(f"Down: {facts[DOWN]} (for the reasons, run: kairos open)", "red").render()] if DOWN in facts else []
     )
+    uncopied = [printable(f"{label.capitalize()}: {facts[label]}") for label in UNCOPIED if label in facts]
     messages = list(_machine_messages(status))
     table = format_machines(status)
-    return "\n".join([*_findings(status), *down, *work, table, *([""] if messages else []), *messages])
+    return "\n".join([*_findings(status), *down, *uncopied, *work, table, *([""] if messages else []), *messages])
 
 
 def _in_progress(status: StatusDocument) -> list[str]:

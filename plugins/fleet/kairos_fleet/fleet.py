@@ -151,9 +151,13 @@ class Fleet:
 
     def backup_facts(self) -> Mapping[str, str]:
         """Return the line about backups for the status and the dashboard, with the age of the outside copy."""
-        facts = self.backups.health().facts()
+        health = self.backups.health()
+        facts = health.facts()
         if outside := self.outside_copy().summary():
             return {name: f"{text}; outside copy: {outside}" for name, text in facts.items()}
+        if health.is_only_on_master and not self.definitions.expected_copies():
+            advice = "Add a machine, or run: kairos backup mirror DESTINATION"
+            return {**facts, "backup copies": f"none; the backups are only on the master's own disk. {advice}"}
         return facts
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:

@@ -104,7 +104,11 @@ class VolumesJob(Job):
             from kairos_volumes.offsite.report import offsite_summary  # noqa: PLC0415 - most agents never need it
 
             parts.append(offsite_summary(self._running[0]))
-        return {"volumes": "; ".join(filter(None, parts))}
+        facts = {"volumes": "; ".join(filter(None, parts))}
+        if uncopied := [claim for claim, finding in self._problems() if finding.code == "volume-no-copy"]:
+            names = ", ".join(uncopied[:3]) + (f" and {len(uncopied) - 3} more" if len(uncopied) > 3 else "")
+            facts["volume copies"] = f"none of {names}, whose backups are only on one machine. See: {_LIST}"
+        return facts
 
     def activities(self) -> Sequence[Activity]:
         if self._running is None:

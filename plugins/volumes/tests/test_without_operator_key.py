@@ -132,6 +132,44 @@ def test_a_later_operator_key_keeps_the_backups_and_the_choice_to_turn_them_off(
     run(get_an_operator_key)
 
 
+async def restore_the_cluster_after_a_move(lab):
+    cluster = await Cluster.form(lab, 3)
+    master, target, _ = cluster.nodes
+    await cluster.kairos("backup", "create")
+    before = json.loads(await cluster.kairos("backup", "list", "--json"))
+    await cluster.kairos("volume", "move", "db", target.name, "--yes")
+    await asyncio.sleep(60)
+    newest, *earlier = json.loads(await cluster.kairos("backup", "list", "--json"))
+    assert len(earlier) == len(before)
+
+    key = orders.key((await master.status())["network_id"], "restore", "default/db")
+    await cluster.kairos("ledger", "delete", "values", key)  # so only the backup knows of the move
+    await cluster.kairos("restore", newest["id"], "--yes")
+    await cluster.wait_until_ready()
+    assert (await cluster.volume())["node"] == target.name
+
+
+def test_a_restore_of_the_cluster_right_after_a_move_keeps_the_volume_on_its_new_node():
+    run(restore_the_cluster_after_a_move)
+
+
+async def get_a_second_machine(lab):
+    cluster = await Cluster.form(lab, 1)
+    await asyncio.sleep(FIRST_BACKUP)
+    status = await cluster.kairos("status")
+    assert "Backup copies: none; the backups are only on the master's own disk" in status
+    assert "Volume copies: none of default/db" in status
+
+    await (await cluster.add("node-2", volumes={"restic": RESTIC})).start()
+    await cluster.wait_until_ready()
+    await asyncio.sleep(4000)
+    assert "copies" not in await cluster.kairos("status")
+
+
+def test_the_status_says_when_the_backups_are_only_on_their_own_disk():
+    run(get_a_second_machine)
+
+
 def test_an_order_counts_only_with_the_signature_of_the_token_and_under_its_own_key():
     value = sign_value(identity(1), "volumes/forget/a", 1.5)
     values = {"a": value, "b": value}

@@ -52,6 +52,11 @@ class Health:
         """
         return self.newest is not None and abs(self.now - self.newest.time) > 2 * self.newest.interval + GRACE
 
+    @property
+    def is_only_on_master(self) -> bool:
+        """True if there are backups, and the cluster has no other machine that could hold a copy."""
+        return self.newest is not None and not (self.copies or self.has_other_machines)
+
     def facts(self) -> Mapping[str, str]:
         """Return the line about backups for `kairos status`."""
         if self.is_external and self.newest is None:

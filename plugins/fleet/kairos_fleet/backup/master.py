@@ -22,6 +22,7 @@ from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
 from kairos_sdk.backup_keys import backup_recipient
+from kairos_sdk.backup_requests import pending_request, withdraw_request
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.text import format_size
@@ -239,6 +240,7 @@ class MasterDuties:
             await finish_in_thread(make_directory, files)
             if missing := holdings.catalogue.make_work_room(self._work_size()):
                 raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
+        request = pending_request(self._host)
         token_digest = await datastore.token_digest()
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
         targets = await holdings.definition.add_to(files)
@@ -264,6 +266,7 @@ class MasterDuties:
         await holdings.catalogue.add(record)
         self._token_digest = token_digest
         self._has_new_token = False
+        withdraw_request(self._host, request)
         return record, key
 
     def _work_size(self) -> int:
@@ -305,13 +308,17 @@ class MasterDuties:
         # The master of the newest backup goes first, so the holders stay the same.
         turns = sorted(filter(seen.is_reachable, able), key=lambda peer: (not newest or peer != newest.master, peer))
         lag = TURN * turns.index(me)
+        is_requested = pending_request(self._host) is not None
+        if is_requested:  # no other master serves this one's request
+            lag = 0.0
         if now < max(self._ready_since + FIRST_DELAY + lag, self._retry_at) or self._lock.locked():
             return False
         best = seen.best()  # the default of a restore must not be a backup that a former master has signed
         is_outranked = newest and best and best.rank > newest.rank and best.serial <= MAX_ADOPTED_SERIAL
         if newest is None or newest.generation != seen.cluster.generation or is_outranked or self._has_new_token:
             return True
-        if newest.master == me and newest.recipient != backup_recipient(self._host):  # the operator key has changed
+        has_new_key = newest.master == me and newest.recipient != backup_recipient(self._host)
+        if is_requested or has_new_key:
             return True
         if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings
