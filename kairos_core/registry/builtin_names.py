@@ -35,7 +35,7 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
     (Kind.DISCOVERY, "portmap"): "port-mapping",
     (Kind.JOB, "names"): "dns",
 }
-"""The feature implied by each of these provider names, for released plugins that declare no feature.
+"""The feature implied by each of these provider names, also if the plugin declares none or cannot be loaded.
 
 Among the networks of one feature these names are preferred, for the reason given at DEFAULT_OFFERS.
 """
