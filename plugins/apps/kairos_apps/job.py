@@ -75,13 +75,13 @@ class AppsJob(Job):
             self._publisher = None
             self._monitor = None
 
-    async def reports(self, after: str, name: str, *, with_probes: bool = False) -> Mapping[str, Any]:
+    async def reports(self, after: str, name: str) -> Mapping[str, Any]:
         """Return a page of the reports on the applications. Raises KairosError."""
         if self._publisher is None or self._monitor is None:
             raise ControlError("it has not listed the Ingresses yet")
         if self._publisher.is_current and not self._publisher.states:
             return {"reports": [], "next": ""}
-        return await self._monitor.page(after, name, with_probes=with_probes)
+        return await self._monitor.page(after, name)
 
     def examine(self) -> Sequence[Finding]:
         if self._host is None:
@@ -174,7 +174,7 @@ async def answer_request(host: JobHost, request: Mapping[str, Any]) -> Mapping[s
     if request.get("request") != "reports":
         raise ControlError("the Kairos version on this machine does not know the request. Upgrade Kairos")
     after = clean(request.get("after"), 1000)
-    return await job.reports(after, clean(request.get("host"), 300), with_probes=request.get("probes") is True)
+    return await job.reports(after, clean(request.get("host"), 300))
 
 
 class AppsService(PeerService):

@@ -108,7 +108,7 @@ class Monitor:
                     async with asyncio.timeout(pause):
                         await self._changed.wait()
 
-    async def page(self, after: str, name: str, *, with_probes: bool = False) -> dict[str, Any]:
+    async def page(self, after: str, name: str) -> dict[str, Any]:
         """Return the reports after a key, or those that match a name. Raises OperationError if they are outdated."""
         if not after or self._error:  # in a busy cluster, a wait for each page would add up
             with suppress(TimeoutError):
@@ -124,7 +124,7 @@ class Monitor:
         size = 0
         last = after
         for key in heapq.nsmallest(PAGE, keys):
-            row, length = _encode(self._probed_report(key) if with_probes else self._report(key))
+            row, length = _encode(self._probed_report(key))
             size += length
             if size > PAGE_BYTES:
                 break

@@ -31,7 +31,7 @@ TABLE = "inet kairos_apps"
 BOOT_SERVICE = "kairos-private-apps"
 
 ALL_NODE_PORTS = "30000-32767"
-"""Kubernetes' default range. It stays open until a master lists the Services of the type NodePort: 0.3.0 does not."""
+"""Kubernetes' default range. It stays open until a master lists the Services of the type NodePort."""
 
 _NOT_OF_PODS = ("cni-podman*", "lxcbr*")
 """The bridges of Podman 3 and LXC, whose names look like those of a CNI plugin."""

@@ -50,10 +50,11 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
         addresses = parse_record(name, addresses)
     except ValueError as error:
         raise ControlError(f"cannot add {name!a}: {error}.") from None
-    is_signed = name in Signer.signed_values(client, RECORDS)
+    signed = Signer.signed_values(client, RECORDS)
+    is_signed = name in signed
     if not is_signed and any(member.name.lower() == name for member in _members(client)):
         raise ControlError(f"cannot add the DNS name {name!a}: a machine has this name. Choose another.")
-    if not is_signed and len(_stored(client, RECORDS).keys() - {name}) >= MAX_RECORDS:
+    if not is_signed and len({*_stored(client, RECORDS), *signed} - {name}) >= MAX_RECORDS:
         raise ControlError(
             f"cannot add {name!a}: the network already has the maximum of {MAX_RECORDS} DNS records. Remove one, or "
             "use a wildcard."
@@ -65,9 +66,10 @@ def add_name(name: str, addresses: tuple[str, ...], api: str | None) -> None:
             raise
         signer = None
         click.echo("Note: the operator key is not on this machine, so any member can change this DNS record.", err=True)
-    if signer is not None:
+    if signer is None:
+        client.put(addresses, "ledger", "values", RECORDS + name)
+    else:
         signer.set_value(RECORDS + name, addresses)
-    client.put(addresses, "ledger", "values", RECORDS + name)  # older versions read only this
     click.echo(f"{name}.{DOMAIN} resolves to {', '.join(addresses)} on every machine")
 
 

@@ -121,7 +121,7 @@ def check_hand_back() -> None:
     """Fail if this machine's k3s cannot run without Kairos. Print its data directory."""
     disk = Disk(HOME)
     hand_back.check_hand_back(disk)
-    _print({"keeps_first_command": True, "data_directory": disk.state().data_directory})
+    _print({"data_directory": disk.state().data_directory})
 
 
 @adoption.command("hand-back")

@@ -18,7 +18,7 @@ MAX_NAMED = 5
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListedNode:
-    """A node in a guest's file. `guest_port` is the node's own word, and None for an older node."""
+    """A node in a guest's file. `guest_port` is the node's own word, and None if it has not said."""
 
     name: str
     port: int
