@@ -42,5 +42,5 @@ class OffsiteSettings(Settings):
     limit_mbit: int = setting(default=0, ge=0, description="Megabits per second for uploads; 0 means no limit.")
 
     def __post_init__(self) -> None:
-        if self.destination and not (self.salt and self.index_key):
-            raise ValueError("destination needs salt and index_key. To set all three, run: kairos backup mirror")
+        if self.destination and bool(self.salt) != bool(self.index_key):
+            raise ValueError("salt and index_key need each other. To set both, run: kairos backup mirror")

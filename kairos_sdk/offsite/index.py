@@ -12,6 +12,7 @@ is a new file, so an interrupted run leaves the previous one valid, and nothing 
 Anybody can encrypt a backup for the operator key, so a restore must accept only files that a valid index names. An
 index has an HMAC-SHA256, whose key is derived from the private operator key and a salt. Writers get that key in
 `p2p.offsite.index_key`. The index contains the salt, so a restore needs only the operator key.
+In a network without that key, the token's key takes its place.
 """
 
 from __future__ import annotations
@@ -21,10 +22,13 @@ import json
 import os
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from kairos_core.crypto.identity import Identity
+from kairos_core.interfaces.job import JobHost
+from kairos_core.settings import SecretStr
+from kairos_sdk.backup_keys import token_key
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.store import Store, StoredFile, is_valid_name
 from kairos_sdk.offsite_settings import OffsiteSettings
@@ -81,6 +85,8 @@ class IndexKey:
         """Return the key in `p2p.offsite.index_key`. Raises OperationError."""
         secret = settings.index_key.get_secret_value() if settings.index_key else ""
         match = _KEY.fullmatch(f"{settings.salt}:{secret}")
+        if not secret:
+            raise OperationError("p2p.offsite has no index_key for the operator key. Run: kairos backup mirror")
         if not match:
             raise OperationError("the salt or index_key of p2p.offsite is invalid. Run `kairos backup mirror` again")
         return cls(bytes.fromhex(match[1]), bytes.fromhex(match[2]))
@@ -145,6 +151,14 @@ async def list_clusters(store: Store) -> list[str]:
     """Return the names of the copies that have a directory. Only `read_index` shows whether one is genuine."""
     uids = (each.removeprefix(_CLUSTER) for each in await store.directories() if each.startswith(_CLUSTER))
     return list(filter(_UID.fullmatch, uids))
+
+
+def with_index_key(settings: OffsiteSettings, host: JobHost) -> OffsiteSettings:
+    """Return a writer's settings. In a network without an operator key, a missing index key comes from the token."""
+    if settings.index_key or host.operator is not None:
+        return settings
+    key = IndexKey.of_cluster(token_key(host), "")
+    return replace(settings, salt=key.salt.hex(), index_key=SecretStr(key.secret.hex()))
 
 
 async def read_index(store: Store, cluster_uid: str, kind: str, keys: IndexKey | Sequence[Identity]) -> IndexSearch:

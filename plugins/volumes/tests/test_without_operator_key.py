@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 
 import pytest
 import yaml
@@ -42,6 +43,7 @@ class Cluster(LabFleet):
         self.laptop.process = await self.laptop.machine.start(
             "kairos", "bridge", "--config", CONFIG, env=self.environment
         )
+        await asyncio.sleep(10)
 
     async def add_nodes(self, count, **of_master):
         for number in range(count):
@@ -168,6 +170,31 @@ async def get_a_second_machine(lab):
 
 def test_the_status_says_when_the_backups_are_only_on_their_own_disk():
     run(get_a_second_machine)
+
+
+async def lose_the_only_machine(lab):
+    cluster = await Cluster.form(lab, 1, offsite={"destination": "/var/lib/nas"})
+    [lost] = cluster.nodes
+    lost.machine.path("/var/lib/nas").mkdir()
+    assert "p2p.offsite.destination" in await cluster.kairos("backup", "mirror", "/var/lib/nas", code=1)
+    await asyncio.sleep(2 * FIRST_BACKUP)
+    assert "copies" not in await cluster.kairos("status")
+    shutil.copytree(lost.machine.path("/var/lib/nas"), cluster.laptop.machine.path("/run/nas"))
+    await lost.machine.power_off()
+    await cluster.laptop.stop()
+    await cluster.start_bridge()
+    assert "default/db" in await cluster.kairos("backup", "list", "/run/nas")
+
+    cluster.nodes.clear()
+    new = await cluster.add("new", volumes={"restic": RESTIC})
+    await new.start()
+    await cluster.wait_until_ready()
+    await cluster.kairos("restore", "/run/nas", "--yes")
+    assert cluster.file_on(new).read_text() == "first"
+
+
+def test_a_new_machine_with_the_same_token_gets_the_volume_from_the_outside_copy():
+    run(lose_the_only_machine)
 
 
 def test_an_order_counts_only_with_the_signature_of_the_token_and_under_its_own_key():

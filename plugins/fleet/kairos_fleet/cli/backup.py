@@ -58,10 +58,10 @@ def list_backups(
     """List the backups, newest first, and the machines that hold them.
 
     With DESTINATION (s3://BUCKET/PREFIX or a directory), list those of the objects and the volumes in that outside
-    copy. This needs the operator key, but no cluster.
+    copy. This needs the operator key, or else the cluster's file, but no cluster.
     """
     if destination is not None:
-        list_outside(ask_destination(absolute(destination), **service), as_json=as_json)
+        list_outside(ask_destination(absolute(destination), **service), api, as_json=as_json)
         return
     if any(service.values()):
         raise click.UsageError("--endpoint, --region and --ca need the DESTINATION too.")

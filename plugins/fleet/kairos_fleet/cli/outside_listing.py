@@ -11,7 +11,9 @@ from typing import Any
 
 import click
 
+from kairos_app.api.client import ApiClient
 from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.token_key import find_key_of_copies
 from kairos_fleet.offsite.copy import entries_of
 from kairos_fleet.recovery.cluster_files import describe_cluster, read_cluster_files
 from kairos_fleet.recovery.database import NO_OBJECTS
@@ -25,9 +27,9 @@ from kairos_sdk.text import format_age, format_size
 Row = Mapping[str, Any]
 
 
-def list_outside(place: Destination, *, as_json: bool) -> None:
+def list_outside(place: Destination, api: str | None, *, as_json: bool) -> None:
     """Print the backups of the objects and of the volumes in each copy. Raises KairosError."""
-    copies = asyncio.run(_describe(read_copies(place)))
+    copies = asyncio.run(_describe(_read(place, api)))
     if as_json:
         print_json(copies)
         return
@@ -46,9 +48,19 @@ def list_outside(place: Destination, *, as_json: bool) -> None:
     )
 
 
+def _read(place: Destination, api: str | None) -> Copies:
+    """Try the operator keys first, because they need no agent or bridge."""
+    try:
+        return read_copies(place)
+    except OperationError:
+        if (token_key := find_key_of_copies(ApiClient(api))) is None:
+            raise
+    return read_copies(place, token_key)
+
+
 async def _describe(copies: Copies) -> list[Row]:
     described: list[Row] = []
-    files = await read_cluster_files(copies.place, copies.indexes, operator_keys(), warn=lambda _: None)
+    files = await read_cluster_files(copies.place, copies.indexes, copies.keys or operator_keys(), warn=lambda _: None)
     async with Store(copies.place) as store:
         for index in copies.indexes:
             search = await read_index(store, index.cluster_uid, "volumes", copies.keys or operator_keys())

@@ -14,7 +14,7 @@ import click
 
 from kairos_app.cli.operator_key import preferred_keys, read_operator_keys
 from kairos_app.cli.output import print_line, printable
-from kairos_core import ControlError
+from kairos_core import ControlError, Identity
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination
@@ -47,8 +47,9 @@ def is_outside_copy(directory: Path) -> bool:
 class OutsideCopy:
     """The backups that any cluster of this operator has copied to a destination. All methods raise KairosError."""
 
-    def __init__(self, destination: Destination) -> None:
+    def __init__(self, destination: Destination, token_key: Identity | None = None) -> None:
         self.destination = destination
+        self._token_key = token_key
         self._indexes: dict[Record, Index] = {}
         self._has_invalid_index = False
         self._has_sent_restic = False
@@ -119,7 +120,7 @@ class OutsideCopy:
                 client.api.delete(*route_of(blob))
 
     async def _read_indexes(self) -> None:
-        keys = read_operator_keys()
+        keys = [*read_operator_keys(), *filter(None, [self._token_key])]
         preferred = preferred_keys(keys)
         async with Store(self.destination) as store:
             for uid in await list_clusters(store):

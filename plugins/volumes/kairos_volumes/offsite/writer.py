@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_core import KairosError, PeerId
 from kairos_sdk.offsite.destination import Destination
+from kairos_sdk.offsite.index import with_index_key
 from kairos_sdk.offsite.ownership import require_copy
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writer_queue import WriterQueue
@@ -50,7 +51,7 @@ class Writer:
     def __init__(self, parts: SharedParts, settings: OffsiteSettings) -> None:
         self._parts = parts
         self._host = parts.host
-        self._settings = settings
+        self._settings = with_index_key(settings, parts.host)
         self._next_check = 0.0
         self._next_progress = 0.0
         self._queue = WriterQueue(parts.host, OFFSITE, settings, longest_pause=LAST_RETRY)
