@@ -15,7 +15,6 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.output import printable
-from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_app.cli.progress import confirm
 from kairos_core import KairosError
 from kairos_deploy.adoption_plan import Survey, describe_plan, find_conflicts, in_order, role_of
@@ -252,11 +251,9 @@ class Adoption:
         config.mark_deployed()
         await bring_restic(self._machines, config, always=False, source=self._options.choices.source)
         await Observation(self._machines, bridge).wait(self._options.timeout)
-        click.echo("\nThe cluster is adopted, and Kairos backs up its objects. Your kubeconfig works as before.")
-        if "volume" in plugin_command_names():
-            click.echo(f"To back up the volumes too: {bridge.shell_command('volume enable')}")
-        apply = bridge.shell_command("apply failover.yaml")
-        click.echo(f"To turn on failover: echo 'p2p: {{failover: {{enable: true}}}}' > failover.yaml && {apply}")
+        click.echo(
+            "\nThe cluster is adopted, and Kairos backs up its objects and volumes. Your kubeconfig works as before."
+        )
         doctor = self._machines[0].doctor_command
         click.echo(f"p2p.vpn.firewall needs nodes in the VPN, so keep your own firewall. To check it: {doctor}")
 
