@@ -23,6 +23,7 @@ from kairos_app.health.etcd_latency import examine_distance, examine_etcd_size
 from kairos_app.health.ip_versions import examine_absent_nodes, examine_seeds
 from kairos_app.health.ledger_usage import ENTRY_NOT_PUBLISHED, examine_refused, quota_warning
 from kairos_app.health.listed_members import examine_listed
+from kairos_app.health.old_machines import examine_old_machines
 from kairos_app.health.peer_paths import examine_paths
 from kairos_app.health.port_forwarding import PortForward, examine_forward
 from kairos_app.health.shared_findings import (
@@ -252,6 +253,7 @@ class NodeReport:
             among += (*examine_distance(view, decision, round_trips), *examine_etcd_size(situation))
         among += tuple(examine_namesakes(replace(situation, deleted=reported.deleted)))
         among += tuple(examine_cordons(reported))
+        among += tuple(examine_old_machines(situation))
         among += tuple(self._of_ip_versions(situation))
         if node.listed.describe() and (unreached := examine_listed(node.listed, time.monotonic(), self._forward())):
             among += (unreached,)
