@@ -52,7 +52,7 @@ DATAGRAM = 1400
 def relay(port: int) -> Iterator[int]:
     """Run a relay, and yield its process id."""
     options = ("--listen", f"127.0.0.1:{port}", "--metrics", "off", "--rate", "1000000")
-    command = [sys.executable, "-m", "kairos_core.cli", "relay", *options]
+    command = [sys.executable, "-m", "kairos_app.cli", "relay", *options]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         assert "relay on" in process.stderr.readline()

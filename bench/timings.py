@@ -92,7 +92,7 @@ async def retransmits(lab: Lab) -> float:
 
 async def help_cpu(_: Lab) -> float:
     before = os.times()
-    output_of(sys.executable, "-m", "kairos_core.cli", "--help")
+    output_of(sys.executable, "-m", "kairos_app.cli", "--help")
     after = os.times()
     return after.children_user + after.children_system - before.children_user - before.children_system
 

@@ -10,9 +10,9 @@ import sys
 import tempfile
 from pathlib import Path
 
+from kairos_app.cli import kairos
 from kairos_app.control.agent_control import AgentControl
 from kairos_core.agent.agent import Node
-from kairos_core.cli import kairos
 from kairos_core.crypto.token import format_token, new_token
 
 ROOT = Path(__file__).parent.parent

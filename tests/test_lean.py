@@ -50,7 +50,7 @@ def test_an_idle_agent_loads_exactly_the_listed_packages() -> None:
 
 
 def test_the_status_command_does_not_search_for_plugins() -> None:
-    modules = loaded("from kairos_core.cli import kairos; kairos(['status', '--help'], standalone_mode=False)")
+    modules = loaded("from kairos_app.cli import kairos; kairos(['status', '--help'], standalone_mode=False)")
     assert "kairos_app.api.client" in modules
     assert not modules & {"kairos_app.cli.plugins.plugin_commands", "asyncio", "cryptography", "pyroute2"}
 

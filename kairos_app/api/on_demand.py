@@ -188,7 +188,7 @@ class ClusterBridge(OnDemandBridge):
         (directory / "waited").unlink(missing_ok=True)
         (directory / "searching").write_text("")
         (directory / "bridge.json").write_text(json.dumps([__version__, str(file), file_digest(file)]))
-        command = [sys.executable, "-P", "-m", "kairos_core.cli", "bridge", "--on-demand"]
+        command = [sys.executable, "-P", "-m", "kairos_app.cli", "bridge", "--on-demand"]
         command += [f"--config={file}", f"--run-dir={directory}"]
         environment = {name: value for name, value in os.environ.items() if name not in _OTHER_NETWORK}
         environment |= {VARIABLE: self.cluster.name, **({IDLE_VARIABLE: "0"} if stays else {})}

@@ -51,7 +51,7 @@ def _path_note(text: str) -> str:
 
 
 def _needs_path(*, with_sudo: bool) -> bool:
-    if not sys.argv[0].endswith(("/kairos", "kairos_core/cli/__main__.py")):
+    if not sys.argv[0].endswith(("/kairos", "kairos_app/cli/__main__.py")):
         return False  # another program calls the command line
     if with_sudo:
         return not _is_on_path(SUDO_PATH)
@@ -104,7 +104,7 @@ def _belongs_to_root(path: Path) -> bool:
 
 def _program() -> list[str]:
     if sys.argv[0].endswith("__main__.py"):
-        return [sys.executable, "-m", "kairos_core.cli"]
+        return [sys.executable, "-m", "kairos_app.cli"]
     if _other_program():
         return list(_full_program())
     if _is_on_path(SUDO_PATH):

@@ -62,7 +62,7 @@ BORN = 1735689600
 MIN_FREE_BYTES = 1 << 30
 """Minimum free bytes on the disk for state, containers and images; below this, the kubelet evicts pods."""
 
-AGENT = frozenset(("kairos", "kairos_core.cli"))
+AGENT = frozenset(("kairos", "kairos_app.cli", "kairos_core.cli"))
 """The names that identify an agent process in a command line."""
 
 

@@ -35,8 +35,8 @@ DIAGNOSTIC_COMMANDS: Mapping[str, Sequence[str]] = {
     "cgroups.txt": ("cat", "/proc/cgroups"),
     "disks.txt": ("df", "-h"),
     "clock.txt": ("timedatectl",),
-    "versions.txt": (sys.executable, "-m", "kairos_core.cli", "version"),
-    "plugins.txt": (sys.executable, "-m", "kairos_core.cli", "plugins", "list"),
+    "versions.txt": (sys.executable, "-m", "kairos_app.cli", "version"),
+    "plugins.txt": (sys.executable, "-m", "kairos_app.cli", "plugins", "list"),
 }
 """The commands whose output goes into the bundle, by file name; a command that is not installed is left out."""
 

@@ -26,8 +26,8 @@ def running_program(called: str, interpreter: str) -> tuple[str, ...]:
     for script in (Path(called), Path(interpreter).with_name(NAME)):
         if script.is_absolute() and script.name == NAME and os.access(script, os.X_OK) and script.is_file():
             return (str(_followed(script)),)
-    # -P: a module in the current directory must not shadow kairos_core.
-    return (interpreter, "-P", "-m", "kairos_core.cli")
+    # -P: a module in the current directory must not shadow ours. Unlike -m, -c also works after a return to 0.8.0.
+    return (interpreter, "-Pc", "from kairos_app.cli import main; main()")
 
 
 def program_in(root: Path, program: tuple[str, ...]) -> tuple[str, ...]:

@@ -76,19 +76,14 @@ class OpenRcWatchdog(OpenRcInit):
 
 
 def install(state: Path) -> None:
-    """Start the rollback watchdog now and at each boot, reusing any installed one. Raises ServiceError, OSError."""
+    """Start the rollback watchdog now and at each boot, or keep another version's. Raises ServiceError, OSError."""
     init = _watchdog_for(find_init(Path("/"), must_run=True))
     installation = Installation(init, is_live=True)
-    service = installation.installed() or AgentService(
-        (sys.executable, "-P", "-m", "kairos_core.install.trial_watchdog", str(state))
-    )
+    service = installation.installed()
+    if service is None or service.program[0] == sys.executable:  # pip may have replaced the module that it names
+        service = AgentService((sys.executable, "-P", "-m", "kairos_app.install.trial_watchdog", str(state)))
     written = installation.install(service, now=True).written
     sync_to_disk(Path(init.definition), *{Path(path).parent for path in written})
-
-
-def restart() -> None:
-    """Restart the watchdog, which then counts its time from the beginning. Raises ServiceError."""
-    _watchdog_for(find_init(Path("/"), must_run=True)).start(afresh=True)
 
 
 def uninstall(*, is_agent: bool = True) -> list[str]:

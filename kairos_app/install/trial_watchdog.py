@@ -41,3 +41,7 @@ def main() -> None:
     """Watch the trial in the state directory that the command line names."""
     watch(Trial(Path(sys.argv[1])), find_init(Path("/"), must_run=True))
     signal.pause()  # the agent removes this service; if it exited, the init system would start it again
+
+
+if __name__ == "__main__":
+    main()

@@ -102,7 +102,7 @@ def fork_server() -> ForkServer:
 
     The server also forks the commands of the fake k3s.
     """
-    programs = {"kairos": "kairos_core.cli:main", "k3s": "kairos_testing.k3s.__main__:main"}
+    programs = {"kairos": "kairos_app.cli:main", "k3s": "kairos_testing.k3s.__main__:main"}
     return ForkServer(programs, [f"{__name__}:preload"])
 
 

@@ -94,11 +94,11 @@ class WindowsLaptop:
 
     async def kairos(self, *arguments: str, check: bool = True, stdin: str = "") -> Output:
         """Run `kairos` to completion. Raises LabError."""
-        return await self.python("-m", "kairos_core.cli", *arguments, check=check, stdin=stdin)
+        return await self.python("-m", "kairos_app.cli", *arguments, check=check, stdin=stdin)
 
     async def start(self, *arguments: str) -> Process:
         """Start `kairos` in the background."""
-        command = _command("-m", "kairos_core.cli", *arguments)
+        command = _command("-m", "kairos_app.cli", *arguments)
         return await self.machine.start(*command, env=_ENVIRONMENT, log=arguments[0])
 
 

@@ -65,7 +65,7 @@ def start(stack, directory, name, p2p, api):
     plugins = {"discovery": [], "networks": [], "jobs": ["space"], **p2p.pop("plugins", {})}
     p2p = {"network_token": TOKEN, "role": "none", "plugins": plugins, **p2p}
     (directory / f"{name}.yaml").write_text("#cloud-config\n" + json.dumps({"hostname": name, "p2p": p2p}))
-    argv = [sys.executable, "-m", "kairos_core.cli", "bridge", "-c", f"{name}.yaml", "--run-dir", str(directory / name)]
+    argv = [sys.executable, "-m", "kairos_app.cli", "bridge", "-c", f"{name}.yaml", "--run-dir", str(directory / name)]
     argv += ["--api", api]
     environment = {**os.environ, "PYTHONPATH": str(directory / "site")}
     process = stack.enter_context(subprocess.Popen(argv, cwd=directory, env=environment))

@@ -141,7 +141,7 @@ def test_a_plugin_command_selects_its_help_section(install: Any, suffix: str, he
 
 def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     code = (
-        "import sys; from click.testing import CliRunner; from kairos_core.cli import kairos\n"
+        "import sys; from click.testing import CliRunner; from kairos_app.cli import kairos\n"
         "assert CliRunner().invoke(kairos, ['--help']).exit_code == 0\n"
         "assert CliRunner().invoke(kairos, ['help', '--all']).exit_code == 0\n"
         "print(*sorted(sys.modules))"
@@ -155,7 +155,7 @@ def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
 
 
 def test_the_cli_can_be_run_as_a_python_module() -> None:
-    argv = [sys.executable, "-m", "kairos_core.cli", "--version"]
+    argv = [sys.executable, "-m", "kairos_app.cli", "--version"]
     assert subprocess.run(argv, check=True, capture_output=True, text=True).stdout.startswith("kairos, version ")
 
 
@@ -317,7 +317,7 @@ def test_a_question_without_a_terminal_says_how_to_continue(
 def test_output_to_a_full_disk_gets_an_error_of_one_line(words):
     environment = {name: value for name, value in os.environ.items() if name != "PYTHONUNBUFFERED"}
     with open("/dev/full", "w") as full:
-        command = [sys.executable, "-m", "kairos_core.cli", *words]
+        command = [sys.executable, "-m", "kairos_app.cli", *words]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, env=environment, text=True, check=False)
     error = "Error: cannot write: No space left on device. Free some space, and run the command again\n"
     assert (done.returncode, done.stderr) == (1, error)

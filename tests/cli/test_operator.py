@@ -40,7 +40,7 @@ def test_the_operator_commands_print_the_public_key_as_json(operator_key_file):
 
 
 def test_the_recovery_phrase_never_gets_into_the_cloud_config(operator_key_file):
-    command = [sys.executable, "-m", "kairos_core.cli", "create-config"]
+    command = [sys.executable, "-m", "kairos_app.cli", "create-config"]
     merged = subprocess.check_output(command, stderr=subprocess.STDOUT, text=True)
     assert operator_key_file.read_text().strip() not in merged
     assert named(merged) is not None

@@ -34,7 +34,7 @@ def start(directory: Path, *more: str, stderr: int = subprocess.PIPE) -> subproc
     (directory / "kairos.yaml").write_text(ALONE)
     options = (f"--config={directory}/kairos.yaml", f"--state={directory}/state", f"--run-dir={directory}/run")
     return subprocess.Popen(
-        [sys.executable, "-m", "kairos_core.cli", "start", *options, *more],
+        [sys.executable, "-m", "kairos_app.cli", "start", *options, *more],
         env=os.environ | {"NOTIFY_SOCKET": str(directory / "notify")},
         stdout=subprocess.PIPE,
         stderr=stderr,

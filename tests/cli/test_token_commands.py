@@ -40,7 +40,7 @@ def run_on_a_terminal(*words: str) -> tuple[str, str]:
     """Return the standard output, and what a terminal on standard error shows."""
     screen, terminal = os.openpty()
     with open(screen, "rb", buffering=0) as reader, open(terminal, "wb") as writer:
-        printed = subprocess.check_output([sys.executable, "-m", "kairos_core.cli", *words], stderr=writer, text=True)
+        printed = subprocess.check_output([sys.executable, "-m", "kairos_app.cli", *words], stderr=writer, text=True)
         return printed, reader.read(4096).decode().replace("\r", "")
 
 

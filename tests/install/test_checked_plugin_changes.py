@@ -44,7 +44,7 @@ def test_a_bad_change_leaves_every_file_as_it_was(tmp_path: Path) -> None:
     environment = {**os.environ, "PIP_NO_INDEX": "1", "PIP_FIND_LINKS": str(tmp_path)}
 
     def plugins(*words: str | Path) -> subprocess.CompletedProcess[str]:
-        command = [home / "bin/python", "-m", "kairos_core.cli", "plugins", *words]
+        command = [home / "bin/python", "-m", "kairos_app.cli", "plugins", *words]
         return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
     def contents() -> dict[Path, bytes | None]:

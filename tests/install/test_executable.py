@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -35,13 +37,24 @@ def test_symlinked_directories_are_not_resolved(venv: Path, tmp_path: Path) -> N
 
 
 def test_running_as_a_module_finds_the_kairos_script_beside_the_interpreter(venv: Path, tmp_path: Path) -> None:
-    module = tmp_path / "kairos_core/cli/__main__.py"
+    module = tmp_path / "kairos_app/cli/__main__.py"
     assert running_program(str(module), str(venv / "python")) == (str(venv / "kairos"),)
 
 
 def test_the_service_runs_the_python_module_if_no_kairos_script_exists(tmp_path: Path) -> None:
     interpreter = str(tmp_path / "python")
-    assert running_program("/x/__main__.py", interpreter) == (interpreter, "-P", "-m", "kairos_core.cli")
+    assert running_program("/x/__main__.py", interpreter) == (
+        interpreter,
+        "-Pc",
+        "from kairos_app.cli import main; main()",
+    )
+
+
+@pytest.mark.parametrize("is_released", [False, True])
+def test_a_stored_command_starts_kairos(is_released: bool) -> None:
+    _, *today = running_program("-c", "/nonexistent/python")
+    words = ("-P", "-m", "kairos_core.cli") if is_released else today
+    assert subprocess.check_output([sys.executable, *words, "--version"], text=True).startswith("kairos, version")
 
 
 def test_the_executable_path_is_translated_to_the_path_inside_an_image(venv: Path, tmp_path: Path) -> None:

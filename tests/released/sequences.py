@@ -1,4 +1,4 @@
-"""Sequences of commands from the released manuals, with the results that those releases give."""
+"""Sequences of commands from the last release's manual, with the results that this release gives."""
 
 import json
 import shutil
@@ -31,10 +31,8 @@ async def everyday(script):
     await _publish(script)
     await _change_settings(script)
     await _use_a_volume(script)
-    if script.manual.version != "0.3.0":
-        await _notify(script)
-    if script.manual.version == "0.7.0":
-        await _run_a_pipeline(script)
+    await _notify(script)
+    await _run_a_pipeline(script)
 
 
 async def _inspect(script):
@@ -69,11 +67,8 @@ async def _publish(script):
 
     await eventually(require_listed, TIMEOUT)
     [line] = (await script.run("kairos open")).splitlines()
-    if script.manual.version == "0.3.0":
-        assert line == "https://shop.kairos"
-    else:
-        assert line.split()[0] == "https://shop.kairos"
-        await script.read("kairos open")
+    assert line.split()[0] == "https://shop.kairos"
+    await script.read("kairos open")
 
 
 async def _change_settings(script):
@@ -92,15 +87,9 @@ async def _use_a_volume(script):
     script.examples["3f9a0c1d"] = (await script.read("kairos volume list shop/db"))[0]["id"]
     data = script.data("node-1")
     data.write_text("a mistake")
-    if script.manual.version == "0.3.0":
-        await script.run("kairos volume restore shop/db 3f9a0c1d", "--yes")
-    else:
-        await script.run("kairos volume restore shop/db", "--yes", code=1)
-        await script.read("kairos volume files shop/docs --backup 3f9a0c1d")
-        if script.manual.version == "0.4.0":
-            await script.run("kairos volume restore shop/db 3f9a0c1d --replace-existing", "--yes")
-        else:  # the manual names the option in its text
-            await script.run("kairos volume restore shop/db 3f9a0c1d", "--replace-existing", "--yes")
+    await script.run("kairos volume restore shop/db", "--yes", code=1)
+    await script.read("kairos volume files shop/docs --backup 3f9a0c1d")
+    await script.run("kairos volume restore shop/db 3f9a0c1d", "--replace-existing", "--yes")
     assert data.read_text() == "monday"
     assert [each.read_text() for each in data.parents[1].glob("db.replaced-*/file")] == ["a mistake"]
 
@@ -168,13 +157,11 @@ async def losses(script):
 
 
 async def rebuild(script):
-    """The cluster returns from its outside copy, and the script sets up again what 0.4.0 did not bring back."""
+    """The cluster returns from its outside copy, and the script sets everything up again."""
     provider = await script.lab.add("provider")
     hook = await Webhook.start(provider)
     s3 = await SmallS3.start(provider)
     s3.add_key(ACCESS_KEY, SECRET_KEY)
-    if script.program != "kairos":  # the release itself
-        s3.accept_unsigned_content_type()
     bucket = f"s3://{BUCKET}/home"
     script.environment |= {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}
     script.examples |= {"s3://bucket/home": bucket, "https://s3.example.com": s3.endpoint}
@@ -211,8 +198,5 @@ async def _set_up(script):
 
 
 async def _add_webhook(script):
-    if script.manual.version in ("0.4.0", "0.5.0"):
-        await script.run("kairos notify add https://hooks.example/kairos --format json")
-    else:  # the manual names the option in its text
-        script.examples["https://ntfy.example/TOPIC"] = script.examples["https://hooks.example/kairos"]
-        await script.run("kairos notify add https://ntfy.example/TOPIC", "--format", "json")
+    script.examples["https://ntfy.example/TOPIC"] = script.examples["https://hooks.example/kairos"]
+    await script.run("kairos notify add https://ntfy.example/TOPIC", "--format", "json")

@@ -174,7 +174,7 @@ def test_an_extra_may_be_named_if_its_libraries_are_installed(python, laptop, tm
         "INFO/entry_points.txt": "[kairos.plugins]\nups = acme_ups\n",
     }
     laptop.publish("acme_ups", files, "acme-mqtt; extra == 'mqtt'\nProvides-Extra: mqtt")
-    command = [home / "bin/python", "-P", "-m", "kairos_core.cli", "plugins", "install", "acme-ups[mqtt]"]
+    command = [home / "bin/python", "-P", "-m", "kairos_app.cli", "plugins", "install", "acme-ups[mqtt]"]
     if python == sys.executable:
         refused = subprocess.run(command, capture_output=True, text=True, check=False)
         assert "the extra mqtt needs acme-mqtt" in refused.stderr

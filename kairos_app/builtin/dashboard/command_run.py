@@ -91,7 +91,7 @@ class CommandRun:
     async def _complete(self) -> int:
         # In a new session, the command has no terminal on which ssh or sudo could ask for a password.
         async with child_process(
-            *(sys.executable, "-P", "-u", "-m", "kairos_core.cli", *self._arguments),
+            *(sys.executable, "-P", "-u", "-m", "kairos_app.cli", *self._arguments),
             group=True,
             grace=STOP_TIMEOUT,
             stop=signal.SIGINT,  # as Ctrl-C does, so that the command can clean up

@@ -6,6 +6,7 @@ import asyncio
 import os
 import shutil
 import socket
+import sys
 from contextlib import suppress
 from ipaddress import ip_address
 from pathlib import Path
@@ -18,11 +19,12 @@ from kairos_app.api.clusters import remember_cluster
 from kairos_app.api.minimum_version import check_version
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.api.status import StatusDocument
+from kairos_app.install.executable import running_program
 from kairos_core import ControlError
 from kairos_core.system import is_root
 from kairos_core.yaml.parsers import load_yaml
 from kairos_deploy.config_file import ConfigFile
-from kairos_deploy.processes import KAIROS, DeployError, own_command, run
+from kairos_deploy.processes import DeployError, own_command, run
 from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.system.directories import runtime_directory
 from kairos_sdk.system.variables import variables_to_save
@@ -202,7 +204,8 @@ class Bridge:
         api = next((f"{host}:{port}" for port in range(first, first + 10) if _is_free(host, port)), "")
         config = self._config.path.resolve()
         directory = self._run_directory(self.unit)
-        return [*KAIROS, "bridge", f"--config={config}", f"--run-dir={directory}", f"--api={api}"]
+        program = running_program(os.path.abspath(sys.argv[0]), sys.executable)
+        return [*program, "bridge", f"--config={config}", f"--run-dir={directory}", f"--api={api}"]
 
     async def _systemctl(self, *arguments: str) -> None:
         output = await run([*self.systemctl, *arguments], timeout=2 * START_TIMEOUT)

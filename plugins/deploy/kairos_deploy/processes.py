@@ -16,7 +16,7 @@ from kairos_app.cli.sudo import shell_program
 from kairos_core import KairosError
 from kairos_sdk.host.processes import child_process, read_output, run_process
 
-KAIROS = (sys.executable, "-P", "-m", "kairos_core.cli")
+KAIROS = (sys.executable, "-P", "-m", "kairos_app.cli")
 """The command line of this installation of Kairos."""
 
 MAX_OUTPUT = 8 << 20

@@ -18,7 +18,7 @@ from kairos_testing.ports import free_port
 
 pytestmark = pytest.mark.system
 
-KAIROS = (sys.executable, "-m", "kairos_core.cli")
+KAIROS = (sys.executable, "-m", "kairos_app.cli")
 
 
 @contextmanager

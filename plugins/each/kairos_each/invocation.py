@@ -57,7 +57,7 @@ class Invocation:
     async def run(self, cluster: str) -> int:
         """Run the command with this process's output, and return its exit code. Raises ControlError."""
         # Unlike $KAIROS_CLUSTER, the option overrides $KAIROS_API.
-        command = (sys.executable, "-P", "-m", "kairos_core.cli", f"--cluster={cluster}", *self._words)
+        command = (sys.executable, "-P", "-m", "kairos_app.cli", f"--cluster={cluster}", *self._words)
         try:
             async with child_process(*command, stdin=self._input(), grace=EXIT_TIME, stop=signal.SIGINT) as process:
                 return await _wait_for(process)

@@ -113,7 +113,7 @@ def test_a_cluster_whose_file_is_gone_is_an_error_and_is_not_left_out(tmp_path):
 @pytest.mark.parametrize(("name", "end"), [("image.tar", " < FILE"), (os.devnull, "")])
 def test_the_last_line_asks_for_the_same_input(tmp_path, name, end):
     (tmp_path / "image.tar").touch()
-    command = [sys.executable, "-m", "kairos_core.cli", "each", "-y", "office", "--", "status"]
+    command = [sys.executable, "-m", "kairos_app.cli", "each", "-y", "office", "--", "status"]
     with (tmp_path / name).open() as given:
         result = subprocess.run(command, stdin=given, capture_output=True, text=True, check=False)
     assert result.stderr.endswith(f" each --yes office -- status{end}\n")

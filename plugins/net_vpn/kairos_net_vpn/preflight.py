@@ -15,7 +15,7 @@ from kairos_sdk.overlay.attachment import check_net_admin, check_pool, check_vpn
 from kairos_sdk.overlay.lan import Lan
 
 _MIN_MTU = 1280  # the IPv6 minimum (RFC 8200, section 5)
-_OWN_PROCESSES = frozenset(("kairos", "kairos_core.cli", "kairos_net_vpn.dataplane"))
+_OWN_PROCESSES = frozenset(("kairos", "kairos_app.cli", "kairos_core.cli", "kairos_net_vpn.dataplane"))
 """Processes that may hold the VPN's port. A data plane outlives its agent, and the next agent takes it over."""
 
 _TUN_MISSING = FindingKind("tun-missing", is_per_machine=True)

@@ -99,7 +99,7 @@ def _start(directory: Path) -> str:
 
 def run_kairos(*arguments: str) -> str:
     """Run a `kairos` command of this installation, and return its output. Raises ConfigError with its error."""
-    command = [sys.executable, "-P", "-m", "kairos_core.cli", *arguments]
+    command = [sys.executable, "-P", "-m", "kairos_app.cli", *arguments]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
         raise ConfigError(done.stderr.strip().removeprefix("Error: "))

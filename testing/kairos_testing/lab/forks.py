@@ -144,7 +144,7 @@ class Followed:
 class ForkServer:
     """Starts Python commands on lab machines in milliseconds, by forking a process that has already imported them.
 
-        with ForkServer({"kairos": "kairos_core.cli:main"}, ["kairos_testing.agents:preload"]) as forks:
+        with ForkServer({"kairos": "kairos_app.cli:main"}, ["kairos_testing.agents:preload"]) as forks:
             async with Lab(3, forks=forks) as lab: ...
 
     `programs` maps the names of commands to their functions. The functions in `preload` are called once, to import the

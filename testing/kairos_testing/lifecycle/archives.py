@@ -13,7 +13,7 @@ from kairos_core.version import __version__
 
 _LAUNCHER = """#!/bin/sh
 program=$(readlink -f "$0")
-exec "${program%/*}/python" -P -m kairos_core.cli "$@"
+exec "${program%/*}/python" -P -m kairos_app.cli "$@"
 """
 
 

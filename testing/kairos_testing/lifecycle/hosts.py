@@ -247,7 +247,7 @@ class ServiceHost(Host):
         await self.power_on()
 
     def running_build(self) -> str:
-        programs = (Path(line.split()[0]) for _, line in processes(self.machine) if "kairos_core.cli start" in line)
+        programs = (Path(line.split()[0]) for _, line in processes(self.machine) if "kairos_app.cli start" in line)
         return next((program.parent.parent.name for program in programs), "")
 
     async def restart_agent(self) -> None:

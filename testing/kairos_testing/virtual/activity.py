@@ -51,7 +51,7 @@ class Activity:
 
 def _agent_of(machine: Machine) -> Process:
     on_machine = (each for each in kernel.processes.values() if each.computer.name == machine.name)
-    [agent] = (each for each in on_machine if {"kairos_core.cli", "start"} <= set(each.command))
+    [agent] = (each for each in on_machine if {"kairos_app.cli", "start"} <= set(each.command))
     return agent
 
 

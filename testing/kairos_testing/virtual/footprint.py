@@ -31,7 +31,7 @@ def footprint_of(machine: Machine) -> Footprint:
     """Measure a machine that is on. No simulated time passes."""
     found = _files_in(str(machine.path("")))
     for process in kernel.processes.values():
-        if process.computer.name == machine.name and "kairos_core.cli" in process.command:
+        if process.computer.name == machine.name and "kairos_app.cli" in process.command:
             tasks = [task for loop in process.loops for task in asyncio.all_tasks(loop)]
             timers = [each for loop in process.loops for each in loop.timers()]
             found["tasks", ""] += len(tasks)

@@ -61,7 +61,7 @@ def _script(computer: Computer, command: Sequence[str]) -> Program | None:
 def _python(command: Sequence[str]) -> Program | None:
     if "-m" in command:
         module = command[command.index("-m") + 1]
-        if module == "kairos_core.cli":
+        if module == "kairos_app.cli":
             return Program(main=_run_python, start_time=_KAIROS_START)
         if module == "kairos_testing.k3s":  # to it, skipped time would look like missed heartbeats
             busy_for = _KUBERNETES_START if {"server", "agent"} & set(command) else 0.0
@@ -75,7 +75,7 @@ def _python(command: Sequence[str]) -> Program | None:
 
 
 def _run_kairos() -> None:
-    sys.orig_argv[:1] = [PYTHON, "-m", "kairos_core.cli"]
+    sys.orig_argv[:1] = [PYTHON, "-m", "kairos_app.cli"]
     kairos()
 
 

@@ -100,7 +100,7 @@ async def test_the_dashboard_administers_a_cluster_through_a_bridge_without_root
     await follower.kill()
 
     async def followers() -> str:
-        return (await site.laptop.run("pgrep", "-u", "admin", "-f", "kairos_core.cli logs", check=False)).stdout
+        return (await site.laptop.run("pgrep", "-u", "admin", "-f", "kairos_app.cli logs", check=False)).stdout
 
     await until(followers, "")
 

@@ -17,7 +17,7 @@ import yaml
 
 pytestmark = pytest.mark.system
 HERE = Path(__file__).parent
-KAIROS = [sys.executable, "-c", "from kairos_core.cli import main; main()"]
+KAIROS = [sys.executable, "-c", "from kairos_app.cli import main; main()"]
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="a real Kubernetes needs root")
 

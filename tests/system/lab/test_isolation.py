@@ -69,7 +69,7 @@ async def test_a_test_agent_with_only_a_token_contacts_no_outside_host(lab: Lab)
     given = [f"{name}={os.environ[name]}" for name in ISOLATED]
     await pytests.start(*bare, *given, "kairos", "start", "--config", CONFIG)
     run_python = (f"KAIROS_VENV={sys.prefix}", f"{ROOT}/run", "python")
-    await via_run.start(*bare, *run_python, "-m", "kairos_core.cli", "start", "--config", CONFIG)
+    await via_run.start(*bare, *run_python, "-m", "kairos_app.cli", "start", "--config", CONFIG)
 
     await until(agents, lambda seen: all(status["me"]["name"] for status in seen), 60, "all agents run")
     await asyncio.sleep(LISTENING)

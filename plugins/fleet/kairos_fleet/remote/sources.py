@@ -72,7 +72,7 @@ async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
     """Yield each name and value in this machine's own files. `kairos config` hides the secrets."""
     if not host.config_paths:
         raise FleetError("the machine does not know its own files")
-    command = (sys.executable, "-P", "-m", "kairos_core.cli", "config", "--json", "--", *host.config_paths)
+    command = (sys.executable, "-P", "-m", "kairos_app.cli", "config", "--json", "--", *host.config_paths)
     code, output, _ = await complete_program(*command, timeout=CONFIG_TIMEOUT)
     if code:
         raise FleetError("the machine's own files are not valid. Run there: kairos validate")
@@ -86,7 +86,7 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
         bundle = Path(directory, "bundle.tar.gz")
         options = [f"--api=unix://{host.api_socket}", *(f"--config={path}" for path in host.config_paths)]
         options += [f"--bundle={bundle}"] * with_bundle
-        command = (sys.executable, "-m", "kairos_core.cli", "doctor", "--json", "--no-loss-risks", *options)
+        command = (sys.executable, "-m", "kairos_app.cli", "doctor", "--json", "--no-loss-risks", *options)
         _, output, errors = await complete_program(*command, timeout=DOCTOR_TIMEOUT)
         try:
             findings = json.loads(output)

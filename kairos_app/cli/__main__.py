@@ -1,0 +1,5 @@
+"""Runs the `kairos` command as `python -m kairos_app.cli`."""
+
+from kairos_app.cli import main
+
+main()

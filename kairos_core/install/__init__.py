@@ -1,1 +1,0 @@
-"""The name under which an installed service starts the trial's watchdog. The installer is `kairos_app.install`."""
