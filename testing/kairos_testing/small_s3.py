@@ -76,10 +76,6 @@ class SmallS3:
         """Revoke an access key."""
         (self._directory / "keys" / access_key).unlink()
 
-    def accept_unsigned_content_type(self) -> None:
-        """Accept the uploads of Kairos 0.5.0, which does not sign that header."""
-        (self._directory / "lenient").touch()
-
     def refuse(self, **codes: str) -> None:
         """Refuse only the requests with these methods from now on, as in `refuse(PUT="QuotaExceeded")`."""
         draft = self._directory / "refusals.new"
@@ -136,8 +132,6 @@ class _Bucket:
         if found is None:
             return "AccessDenied"
         unsigned = request.headers.keys() - found[3].split(";")
-        if (self._directory / "lenient").exists():
-            unsigned.discard("content-type")
         if any(name in ("host", "content-type") or name.startswith("x-amz-") for name in unsigned):
             return "AccessDenied"
         file = self._directory / "keys" / found[1]

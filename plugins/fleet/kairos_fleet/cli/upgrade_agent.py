@@ -17,7 +17,7 @@ from kairos_app.cli.downloads import DownloadPrinter
 from kairos_app.cli.options import api_option
 from kairos_app.cli.plugins.plugin_commands import archive_for_upgrade
 from kairos_app.install.bundled_plugins import agreed_plugins
-from kairos_core import PeerId, __version__
+from kairos_core import PeerId
 from kairos_core.version import version_numbers
 from kairos_fleet.agent.action import ADVICE
 from kairos_fleet.agent.archive import KIND, Archive, read_archive
@@ -80,8 +80,7 @@ def agent(
         click.echo("No machine would change.")
         return
     needed = [archives[arch] for arch in sorted({each["arch"] for each in changes.values()})]
-    if version_numbers(needed[0].build) >= version_numbers(__version__):  # an older Kairos has limits of its own
-        refuse_old_members(client)
+    refuse_old_members(client)
 
     def upload() -> PeerId:
         return [BackupClient(client.api).upload(paths[each], each.blob) for each in needed].pop()
