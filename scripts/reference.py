@@ -28,8 +28,8 @@ from kairos_core.registry.registry import load_plugins
 ROOT = Path(__file__).parents[1]
 PUBLIC_NAMES = ROOT / "tests/public_names.txt"
 
-NOT_FOR_PLUGINS = ("kairos_app.builtin.", "kairos_app.cli")
-"""The built-in plugins, and the programs that installed services run."""
+NOT_FOR_PLUGINS = ("kairos_app.builtin.",)
+"""The built-in plugins."""
 
 
 def inline(text: str) -> str:
