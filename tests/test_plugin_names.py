@@ -14,7 +14,7 @@ import pytest
 from kairos_core.agent.assembly import Parts, make_parts
 from kairos_core.config import parse_config
 from kairos_core.crypto.token import format_token
-from kairos_core.registry.builtin_names import IMAGE_SERVICES, RESERVED
+from kairos_core.registry.builtin_names import IMAGE_SERVICES, OWN_FEATURES
 from kairos_core.registry.providers import Kind, Misuse, Provider, Registrar
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.transports import token_for_test
@@ -29,6 +29,7 @@ SAME_WORD = {
     "cli/bridges/ignored_flags.py": {"mdns"},  # EdgeVPN's flags
     "cli/bridges/local_agent.py": {"vpn"},  # a section of the configuration
     "doctor/pod_ip_versions.py": {"vpn"},
+    "install/agent_config.py": {"vpn"},
     "cli/agent/run_node.py": {"failover"},  # the agent's choice of a live API server
     "control/agent_control.py": {"failover"},
     "cli/about/version.py": {"sqlite"},  # the library
@@ -84,8 +85,8 @@ def test_plugin_names_appear_in_the_core_only_in_the_allowed_modules(offers: lis
     )
 
 
-def test_built_in_plugins_declare_the_features_that_their_names_imply(offers: list[Provider]) -> None:
-    assert {(offer.kind, offer.name): offer.feature for offer in offers if offer.feature} == RESERVED
+def test_built_in_plugins_declare_the_features_and_services_that_the_core_lists(offers: list[Provider]) -> None:
+    assert {(offer.kind, offer.name): offer.feature for offer in offers if offer.feature} == OWN_FEATURES
     assert {name for offer in offers for name in offer.services} == set(IMAGE_SERVICES)
 
 
@@ -95,7 +96,6 @@ def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) 
     return make_parts(parse_config([("test", text)], plugins.sections()), plugins, directory, kind)
 
 
-@pytest.mark.parametrize("known_by", ["feature", "name"])
 @pytest.mark.parametrize(
     ("more", "kind", "networks", "is_alone"),
     [
@@ -107,13 +107,10 @@ def assemble(offers: Iterable[Provider], more: str, kind: str, directory: Path) 
         ("  disable_dht: true\n  relays: ['127.0.0.1:443']", "node", [("vpn", True)], False),
     ],
 )
-def test_a_provider_can_be_selected_by_its_declared_feature_or_its_reserved_name(
-    offers, tmp_path, *, known_by, more, kind, networks, is_alone
-):
-    def disguised(offer: Provider) -> Provider:
-        return replace(offer, name=f"x-{offer.name}") if known_by == "feature" else replace(offer, feature=None)
-
-    installed = (disguised(offer) if offer.feature else offer for offer in offers if offer.name != "mdns")
+def test_a_provider_is_selected_by_its_declared_feature(offers, tmp_path, *, more, kind, networks, is_alone):
+    installed = (
+        replace(offer, name=f"x-{offer.name}") if offer.feature else offer for offer in offers if offer.name != "mdns"
+    )
     parts = assemble(installed, more, kind, tmp_path)
     entered = zip(parts.chosen["network"], parts.networks, strict=True)
     assert [(name.removeprefix("x-"), is_used) for name, (_, is_used) in entered] == networks

@@ -33,7 +33,6 @@ from kairos_core.registry.builtin_names import (
     DEFAULT_OFFERS,
     FIREWALL_JOB,
     FIREWALL_PLUGIN,
-    feature_of,
     has_default_firewall,
     is_used_by_kubernetes,
     runs_over_overlay,
@@ -184,7 +183,7 @@ def _require_firewall(plugins: PluginRegistry) -> None:
 
 def overlays_of(parts: Parts, plugins: PluginRegistry) -> list[Network]:
     """Return those networks of a node that have the feature `overlay`."""
-    overlays = {name for name, offer in plugins.offers(Kind.NETWORK).items() if feature_of(offer) == "overlay"}
+    overlays = {name for name, offer in plugins.offers(Kind.NETWORK).items() if offer.feature == "overlay"}
     chosen = zip(parts.chosen.get(Kind.NETWORK.value, ()), parts.networks, strict=True)
     return [network for name, (network, _) in chosen if name in overlays]
 
@@ -259,7 +258,7 @@ def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tup
     config = replace(config, kubevip=KubeVip())  # so its plugin may be broken
     names = {each: selected_names(each, config, p2p, plugins) for each in kinds}
     networks = plugins.select(Kind.NETWORK, names[Kind.NETWORK])
-    attached = tuple(offer.name for offer in networks if feature_of(offer) != "elastic-ip")
+    attached = tuple(offer.name for offer in networks if offer.feature != "elastic-ip")
     jobs = tuple(offer.name for offer in plugins.select(Kind.JOB, p2p.plugins.jobs))  # essential only to an agent
     return {**names, Kind.NETWORK: attached, Kind.JOB: jobs, Kind.ENGINE: ()}
 
@@ -273,8 +272,8 @@ def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[
     """Yield a warning for each enabled feature that none of the selected plugins implements."""
     p2p = network_block(config)
     is_on = switches(config, p2p)
-    lacking = {feature for feature in is_on if is_on[feature]}.difference(map(feature_of, offers))
-    disabled = {feature_of(offer): f"p2p.plugins.disabled turns off {offer.name!r}" for offer in plugins.turned_off}
+    lacking = {feature for feature in is_on if is_on[feature]}.difference(offer.feature for offer in offers)
+    disabled = {offer.feature: f"p2p.plugins.disabled turns off {offer.name!r}" for offer in plugins.turned_off}
     if "overlay" in lacking and p2p.plugins.networks is None:
         reason = disabled.get("overlay", "no plugin offers it")
         yield f"the VPN is enabled (p2p.vpn.create), but {reason}; nodes use their LAN addresses"
@@ -287,7 +286,7 @@ def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[
     if "overlay" in lacking and kind == "node" and wants_firewall(config) and not has_default_firewall(config):
         yield "p2p.vpn.firewall is on, but this node has no VPN, so Kubernetes' ports stay open"
     passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
-    can_find = any(offer.kind is Kind.DISCOVERY and feature_of(offer) not in passive for offer in offers)
+    can_find = any(offer.kind is Kind.DISCOVERY and offer.feature not in passive for offer in offers)
     if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is intentional
         yield "no discovery can find peers, and p2p.peers is empty: this node waits until others dial it"
 

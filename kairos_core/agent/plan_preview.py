@@ -23,7 +23,6 @@ from kairos_core.interfaces.job import ClosedPorts
 from kairos_core.model import API_PORT, Attachment, Inbound, Join, NodePlan, Preview, Role
 from kairos_core.registry.builtin_names import (
     elastic_ips,
-    feature_of,
     has_default_firewall,
     is_used_by_kubernetes,
     overlay_settings,
@@ -127,7 +126,7 @@ def closed_ports_of(config: Config, plugins: PluginRegistry, roles: Iterable[tup
     p2p = network_block(config)
     listed = list(roles)
     offers = plugins.select(Kind.NETWORK, selected_names(Kind.NETWORK, config, p2p, plugins))
-    overlays = (offer for offer in offers if feature_of(offer) == "overlay" and is_used_by_kubernetes(offer, p2p))
+    overlays = (offer for offer in offers if offer.feature == "overlay" and is_used_by_kubernetes(offer, p2p))
     interfaces = (offer.create(config.settings).preview().interface for offer in overlays)
     inbounds = [inbound for _, inbound in listed]
     vpn = overlay_settings(config)

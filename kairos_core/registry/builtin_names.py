@@ -26,7 +26,7 @@ DEFAULT_OFFERS = {Kind.TRANSPORT: "tls", Kind.LEDGER_STORE: "sqlite", Kind.ENGIN
 A provider cannot declare itself the default: installing a plugin must not change a node's transport or Kubernetes.
 """
 
-RESERVED: Mapping[tuple[Kind, str], Feature] = {
+OWN_FEATURES: Mapping[tuple[Kind, str], Feature] = {
     (Kind.NETWORK, "vpn"): "overlay",
     (Kind.NETWORK, "wireguard"): "overlay",
     (Kind.NETWORK, "kubevip"): "elastic-ip",
@@ -35,7 +35,7 @@ RESERVED: Mapping[tuple[Kind, str], Feature] = {
     (Kind.DISCOVERY, "portmap"): "port-mapping",
     (Kind.JOB, "names"): "dns",
 }
-"""The feature implied by each of these provider names, also if the plugin declares none or cannot be loaded.
+"""The features of Kairos' own providers, for a plugin whose files are missing.
 
 Among the networks of one feature these names are preferred, for the reason given at DEFAULT_OFFERS.
 """
@@ -118,11 +118,6 @@ def is_own(distribution: str) -> bool:
     return prefix == "kairos" and name in ("core", *OWN_PLUGINS)
 
 
-def feature_of(offer: Provider) -> Feature | None:
-    """Return the feature (such as the VPN) that a plugin provider declares. If none, derive it from the name."""
-    return offer.feature or RESERVED.get((offer.kind, offer.name))
-
-
 def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
     """Return whether each optional feature is enabled in the configuration."""
     return {
@@ -136,7 +131,7 @@ def switches(config: Config, p2p: P2P) -> Mapping[Feature, bool]:
 
 def is_used_by_kubernetes(network: Provider, p2p: P2P) -> bool:
     """Return True if Kubernetes uses this network plugin. With `p2p.vpn.use: false`, it does not use the VPN."""
-    return feature_of(network) != "overlay" or p2p.vpn.use
+    return network.feature != "overlay" or p2p.vpn.use
 
 
 def runs_over_overlay(config: Config) -> bool:

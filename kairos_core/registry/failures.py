@@ -11,7 +11,7 @@ from importlib.metadata import EntryPoint
 from importlib.util import find_spec
 from pathlib import Path
 
-from kairos_core.registry.builtin_names import RESERVED, is_own
+from kairos_core.registry.builtin_names import OWN_FEATURES, is_own
 from kairos_core.registry.providers import Kind
 
 _PREFIXES = {kind.value: kind for kind in Kind} | {"net": Kind.NETWORK, "store": Kind.LEDGER_STORE}
@@ -58,7 +58,7 @@ def describe_failure(point: EntryPoint, distribution: str, reason: str, *, has_r
     prefix, _, name = point.name.replace("-", "_").removeprefix("kairos_").partition("_")
     if kind := _PREFIXES.get(prefix):
         kinds = kinds or {kind}
-        if feature := RESERVED.get((kind, name)):
+        if feature := OWN_FEATURES.get((kind, name)):
             features.add(feature)
     return FailedPlugin(
         plugin=point.name,

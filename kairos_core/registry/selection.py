@@ -8,7 +8,7 @@ from kairos_core.config import Config
 from kairos_core.config.sections import P2P
 from kairos_core.errors import PluginError
 from kairos_core.hookspecs import Feature
-from kairos_core.registry.builtin_names import DEFAULT_OFFERS, RESERVED, feature_of, switches
+from kairos_core.registry.builtin_names import DEFAULT_OFFERS, OWN_FEATURES, switches
 from kairos_core.registry.failures import FailedPlugin
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Provider
 from kairos_core.registry.registry import PluginRegistry
@@ -72,7 +72,7 @@ def _discoveries(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str
         return tuple(offer.name for offer in plugins.select(Kind.DISCOVERY, names))
     is_global = switches(config, p2p)["global-discovery"]
     installed = plugins.offers(Kind.DISCOVERY).values()
-    return tuple(offer.name for offer in installed if is_global or feature_of(offer) != "global-discovery")
+    return tuple(offer.name for offer in installed if is_global or offer.feature != "global-discovery")
 
 
 def _networks(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, ...]:
@@ -81,14 +81,14 @@ def _networks(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, .
     installed = [*plugins.offers(Kind.NETWORK).values(), *plugins.duplicates(Kind.NETWORK)]
     is_on = switches(config, p2p)
     featured = {
-        feature: min((offer for offer in installed if feature_of(offer) == feature), key=_precedence, default=None)
+        feature: min((offer for offer in installed if offer.feature == feature), key=_precedence, default=None)
         for feature in _NETWORK_ORDER
         if is_on[feature]
     }
     for failure in plugins.failures:
         if _may_be_chosen(failure, featured):
             raise PluginError(failure.why_needed(Kind.NETWORK))
-    chosen = (*filter(None, featured.values()), *(offer for offer in installed if feature_of(offer) is None))
+    chosen = (*filter(None, featured.values()), *(offer for offer in installed if offer.feature is None))
     return tuple(plugins.get(Kind.NETWORK, offer.name).name for offer in chosen)  # `get` rejects a duplicate name
 
 
@@ -105,4 +105,4 @@ def _may_be_chosen(failure: FailedPlugin, featured: Mapping[Feature, Provider | 
 
 
 def _precedence(offer: Provider) -> tuple[bool, str]:
-    return (offer.kind, offer.name) not in RESERVED, offer.name
+    return (offer.kind, offer.name) not in OWN_FEATURES, offer.name
