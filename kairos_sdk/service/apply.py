@@ -67,11 +67,13 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         kubeconfig=wanted.kubeconfig,
         health_port=wanted.health_port,
     )
-    if before.service == wanted.name and is_current and not wanted.has_news:
-        await supervisor.start(wanted.name)
-    else:
+    is_unchanged = before.service == wanted.name and is_current and not wanted.has_news
+    if wanted.removed_at_restart and not (is_unchanged and await supervisor.is_running(wanted.name)):
         for name in wanted.removed_at_restart:
             await asyncio.to_thread(disk.remove, name)
+    if is_unchanged:
+        await supervisor.start(wanted.name)
+    else:
         await supervisor.restart(wanted.name)
     if before.running != digest:
         await finish_in_thread(disk.remember, running=digest)

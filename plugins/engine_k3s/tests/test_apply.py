@@ -150,6 +150,20 @@ async def test_the_old_subnet_file_is_deleted_only_if_k3s_runs_its_own_flannel(
     assert disk.path(SUBNETS).exists() == is_kept
 
 
+async def test_the_old_subnet_file_is_deleted_before_a_stopped_k3s_starts(source: Path, tmp_path: Path) -> None:
+    """A restore stops k3s, and the restored cluster may give this node another subnet."""
+    release(source, NEW)
+    disk, supervisor = Disk(HOME, tmp_path / "root"), FakeSupervisor()
+    k3s = K3sEngine(ServerSettings.checked({"install": {"source": source}}), root=disk.root, supervisor=supervisor)
+    await k3s.apply(PLAN)
+    disk.write(File(SUBNETS, "FLANNEL_SUBNET=10.42.2.1/24\n"))
+    disk.write(File(f"{DATA_DIRECTORY}/{BACKEND}", "{}"))
+    supervisor.runs = False
+    await k3s.apply(PLAN)
+    assert supervisor.orders()[-1] == "start k3s"
+    assert not disk.path(SUBNETS).exists()
+
+
 @pytest.mark.parametrize(("known", "order"), [("10.1.0.2:6443", "start"), ("10.1.0.3:6443", "restart")])
 async def test_a_worker_restarts_for_another_server_only_if_k3s_does_not_know_it(
     source: Path, tmp_path: Path, known: str, order: str
