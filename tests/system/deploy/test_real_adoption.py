@@ -132,10 +132,19 @@ async def start_shop(site, kubectl, node):
         for (version, kind), spec in specs.items()
     ]
     await eventually(lambda: kubectl.apply(*objects), 120)
-    for name in ("shop", "coredns"):
-        place = "--namespace=kube-system" if name == "coredns" else "--namespace=default"
-        await kubectl.run("rollout", "status", place, f"deployment/{name}", "--timeout=5m", timeout=330)
+    await kubectl.run("rollout", "status", "deployment/shop", "--timeout=5m", timeout=330)
+    await until_addons_run(kubectl)
     await until_page(site, "first")
+
+
+async def until_addons_run(kubectl):
+    """A restart of k3s in the seconds after Helm has created a CRD can leave that CRD unserved."""
+    system = "--namespace=kube-system"
+    for job in (await kubectl.run("get", system, "jobs", "--output=name")).split():
+        await kubectl.run("wait", system, "--for=condition=Complete", job, "--timeout=5m", timeout=330)
+    for kind in ("deployments", "daemonsets"):
+        for name in (await kubectl.run("get", system, kind, "--output=name")).split():
+            await kubectl.run("rollout", "status", system, name, "--timeout=5m", timeout=330)
 
 
 async def until_page(site, text):
