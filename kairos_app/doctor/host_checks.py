@@ -77,9 +77,9 @@ class MachineFacts:
     free: int
     public: Sequence[Document] = field(repr=False)  # the configuration files that every user may read
     ufw: str = ""  # the rule list of ufw
-    has_nft: bool = field(default=True, kw_only=True)
-    has_carrier: bool = field(default=True, kw_only=True)
-    lost_node_ip: str = field(default="", kw_only=True)  # the saved node IP, if no interface has it any more
+    has_nft: bool = True
+    has_carrier: bool = True
+    lost_node_ip: str = ""  # the saved node IP, if no interface has it any more
 
 
 def examine_host(

@@ -63,8 +63,8 @@ class Parts:
     chosen: dict[str, tuple[str, ...]] = field(default_factory=dict)
     warnings: list[str] = field(default_factory=list)
     jobs: dict[str, Job] = field(default_factory=dict)
-    peer_services: dict[str, PeerService] = field(default_factory=dict, kw_only=True)
-    failures: dict[tuple[str, str], str] = field(default_factory=dict, kw_only=True)  # reasons, by kind and name
+    peer_services: dict[str, PeerService] = field(default_factory=dict)
+    failures: dict[tuple[str, str], str] = field(default_factory=dict)  # reasons, by kind and name
 
 
 def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, kind: str) -> Parts:

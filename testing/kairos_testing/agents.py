@@ -62,7 +62,7 @@ class Network:
     minimum_nodes: int | None  # None: the default of the configuration
     ha_masters: int = 0
     token: str = field(default="", repr=False)
-    operator_key: str = field(default="", repr=False, kw_only=True)  # its recovery phrase, if the token names one
+    operator_key: str = field(default="", repr=False)  # its recovery phrase, if the token names one
 
     @classmethod
     def new(cls, minimum_nodes: int, ha_masters: int = 0, *, operator: bool = False) -> Network:

@@ -21,7 +21,6 @@ from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.kept_release import KeptRelease
 from kairos_fleet.definition.record import KUBERNETES
-from kairos_fleet.errors import FleetError
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
@@ -37,6 +36,7 @@ from kairos_fleet.rollout.view import View
 from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.storage import Blobs, BlobStore
 from kairos_fleet.turns.local_turns import LocalTurns
+from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 
@@ -164,7 +164,7 @@ class Fleet:
         """Answer the request of a peer. Raises KairosError."""
         handler = self.handlers.get(str(request.get("request")))
         if handler is None:
-            raise FleetError("the Kairos version on this machine does not know the request. Upgrade Kairos")
+            raise OperationError("the Kairos version on this machine does not know the request. Upgrade Kairos")
         return await handler(stream, request)
 
     async def poll(self, name: str, start: Callable[[], Coroutine[Any, Any, Any]]) -> Message:
@@ -181,7 +181,7 @@ class Fleet:
             return {"done": False}
         self._operations.pop(name, None)
         if task.cancelled():
-            raise FleetError("the agent has stopped the operation. Try again")
+            raise OperationError("the agent has stopped the operation. Try again")
         return {"done": True, "result": task.result()}
 
     async def run_rebuild_task(self, request: Message) -> Message:
@@ -222,5 +222,5 @@ class Fleet:
         if len(self._operations) >= MAX_OPERATIONS:
             name = next((name for name, task in self._operations.items() if task.done()), None)
             if name is None:
-                raise FleetError(f"{MAX_OPERATIONS} operations are already running. Try again later")
+                raise OperationError(f"{MAX_OPERATIONS} operations are already running. Try again later")
             self._operations.pop(name).exception()  # its client is gone

@@ -12,10 +12,10 @@ from starlette.responses import FileResponse, Response
 
 from kairos_app.api.route import Call, Refusal, Route, json_response, read_body
 from kairos_core import PeerId, ProtocolError, TransportError
-from kairos_fleet.errors import FleetError
 from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.restore_requests import TOPIC, Progress
+from kairos_sdk.errors import OperationError
 
 if TYPE_CHECKING:
     from kairos_fleet.backup.record import Listed
@@ -93,7 +93,7 @@ async def _fetch_blob(call: Call) -> Response:
     async def fetch() -> str:
         try:
             await fleet.blobs.fetch(blob, [each.peer for each in fleet.host.members() if each.alive])
-        except FleetError as error:
+        except OperationError as error:
             return str(error)
         return ""
 
@@ -110,7 +110,7 @@ async def _downloads(call: Call) -> Response:
     try:
         return json_response((await fleet.blobs.downloads_of(peer)).to_json())
     except TransportError as error:
-        raise FleetError(str(error)) from None
+        raise OperationError(str(error)) from None
 
 
 async def _rebuild_task(call: Call) -> Response:

@@ -17,12 +17,12 @@ from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.earlier import EarlierBackups
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, describe_omitted
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
 from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.backup_requests import pending_request, withdraw_request
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.text import format_size
@@ -151,7 +151,7 @@ class MasterDuties:
             try:
                 while await self._copier.step():
                     self._announce()
-            except FleetError as error:
+            except OperationError as error:
                 logger.warning("%s", error)
             if not self._created.is_set():
                 self._copied.set()
@@ -196,26 +196,26 @@ class MasterDuties:
             datastore = self._datastore()
             cluster = self._host.cluster
             if datastore is None:
-                raise FleetError(
+                raise OperationError(
                     "the Kubernetes engine cannot back up this cluster's datastore. Use the datastore's own tools"
                 )
             if cluster is None or self._host.me.peer not in cluster.masters:
-                raise FleetError("this machine is not a master. See: kairos status")
+                raise OperationError("this machine is not a master. See: kairos status")
             if not cluster.has_data:  # a backup of replaced data would count as the newest one
-                raise FleetError("this master does not have the cluster's current data yet. See: kairos status")
+                raise OperationError("this master does not have the cluster's current data yet. See: kairos status")
             if final and not cluster.is_paused:  # nothing would start the API server again
-                raise FleetError(
+                raise OperationError(
                     "cannot take the final backup: the pause of the API server has ended. See: kairos status"
                 )
             if not final and self._host.engine_state is not EngineState.READY:
-                raise FleetError("Kubernetes is not ready on the master. See: kairos status")
+                raise OperationError("Kubernetes is not ready on the master. See: kairos status")
             if after is not None and after < self._last_serial():
-                raise FleetError("another backup was taken in the meantime. See: kairos backup list")
+                raise OperationError("another backup was taken in the meantime. See: kairos backup list")
             try:
                 async with asyncio.timeout(LONGEST_BACKUP):
                     record, key = await self._take(datastore, cluster, self._next_serial(after or 0), final=final)
             except TimeoutError:
-                raise FleetError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
+                raise OperationError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
                 await asyncio.to_thread(delete_tree, self._holdings.work_directory, ignore_errors=True)
             self._failures = 0
@@ -239,7 +239,7 @@ class MasterDuties:
             await finish_in_thread(delete_tree, work, ignore_errors=True)
             await finish_in_thread(make_directory, files)
             if missing := holdings.catalogue.make_work_room(self._work_size()):
-                raise FleetError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
+                raise OperationError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         request = pending_request(self._host)
         token_digest = await datastore.token_digest()
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))

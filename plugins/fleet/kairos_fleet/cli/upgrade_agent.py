@@ -25,9 +25,9 @@ from kairos_fleet.agent.plugin_changes import PluginChanges, named_plugins
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, rollout_options
 from kairos_fleet.client.supported_versions import refuse_old_members
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.kept_downloads import download_directory
 from kairos_sdk.host.releases import Release
 
@@ -70,7 +70,7 @@ def agent(
     paths = dict(_verified(file, sha256, release_key) for file in files)
     archives = {each.arch: each for each in paths}
     if len(archives) < len(paths) or len({version_numbers(each.build) for each in paths}) > 1:
-        raise FleetError("the archives must have the same version, and a different architecture each")
+        raise OperationError("the archives must have the same version, and a different architecture each")
     client = RolloutClient(ApiClient(api))
     refuse_old_versions(member_versions(client.api.status()))
     paths, choice = _with_choice(client, paths, options.pop("added", ()), options.pop("without", ()))
@@ -100,22 +100,22 @@ def agent(
 
 
 def _archives_in(place: str) -> tuple[str, ...]:
-    """Return a directory's newest archive for each architecture. Raises FleetError."""
+    """Return a directory's newest archive for each architecture. Raises OperationError."""
     path = local_path(place)
     if path is None or not path.is_dir():
-        raise FleetError("--from needs a directory. Is the disk mounted? Give the URL of an archive without --from")
+        raise OperationError("--from needs a directory. Is the disk mounted? Give the URL of an archive without --from")
     directory = ReleaseDirectory(path)
     directory.verify()
     archives = [str(archive) for arch in ("amd64", "arm64") if (archive := directory.kairos_archive(arch))]
     if not archives:
-        raise FleetError(f"{path} has no kairos-VERSION-linux-ARCH.tar.gz. To get one, run: kairos fetch DIRECTORY")
+        raise OperationError(f"{path} has no kairos-VERSION-linux-ARCH.tar.gz. To get one, run: kairos fetch DIRECTORY")
     return tuple(archives)
 
 
 def _with_choice(
     client: RolloutClient, paths: Mapping[Archive, Path], added: tuple[str, ...], dropped: tuple[str, ...]
 ) -> tuple[dict[Archive, Path], list[str]]:
-    """Return archives that add and drop these plugins, and the lines for the plan. Raises FleetError."""
+    """Return archives that add and drop these plugins, and the lines for the plan. Raises OperationError."""
     by_peer = client.api.get("inventory")
     inventories = by_peer.values()
     masters = [by_peer.get(str(each.peer), {}) for each in client.machines() if each.is_master]
@@ -162,7 +162,7 @@ def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[A
         if key or (release.is_remote and not sha256):
             sha256 = (release.checksums().get(name, ""),)
             if not sha256[0]:
-                raise FleetError(f"cannot verify {source}: SHA256SUMS does not list it. Check its name")
+                raise OperationError(f"cannot verify {source}: SHA256SUMS does not list it. Check its name")
         if release.is_remote:
             if len(sha256) > 1:
                 raise click.UsageError("a URL takes only one --sha256. Publish SHA256SUMS beside the archives.")
@@ -174,7 +174,7 @@ def _verified(source: str, sha256: tuple[str, ...], key: Path | None) -> tuple[A
 
 
 def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Machine, Mapping[str, str]]:
-    """Return the machines to upgrade, with their inventories, and print the skipped ones. Raises FleetError."""
+    """Return the machines to upgrade, with their inventories, and print the skipped ones. Raises OperationError."""
     inventories = client.api.get("inventory")
     changes = {}
     for machine in client.machines():
@@ -185,12 +185,12 @@ def _changes(client: RolloutClient, archives: Mapping[str, Archive]) -> dict[Mac
             continue
         archive = archives.get(inventory["arch"])
         if archive is None and KIND in machine.accepts:
-            raise FleetError(
+            raise OperationError(
                 f"nothing was changed, because {machine.name} has the architecture {inventory['arch']}, and the "
                 f"archives are for {', '.join(sorted(archives))}. Name one archive for each architecture"
             )
         if archive and version_numbers(archive.build) < version_numbers(inventory["build"]):
-            raise FleetError(
+            raise OperationError(
                 f"nothing was changed, because {archive.build} is older than {inventory['build']} on {machine.name}. "
                 "To take back the last upgrade, run: kairos rollout undo agent"
             )

@@ -15,8 +15,8 @@ from typing import Any
 
 from kairos_app.doctor.agent_log import agent_log
 from kairos_core import JobHost
-from kairos_fleet.errors import FleetError, disk_errors
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
+from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.service.supervisor import complete_program
 
 DOCTOR_TIMEOUT = 240.0
@@ -64,18 +64,18 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
         return agent_log(query.lines, follow=query.follow)
     service = await host.engine.service() if host.engine else None
     if service is None:
-        raise FleetError("Kubernetes is not installed on the machine")
+        raise OperationError("Kubernetes is not installed on the machine")
     return service.log(query.lines, follow=query.follow)
 
 
 async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
     """Yield each name and value in this machine's own files. `kairos config` hides the secrets."""
     if not host.config_paths:
-        raise FleetError("the machine does not know its own files")
+        raise OperationError("the machine does not know its own files")
     command = (sys.executable, "-P", "-m", "kairos_app.cli", "config", "--json", "--", *host.config_paths)
     code, output, _ = await complete_program(*command, timeout=CONFIG_TIMEOUT)
     if code:
-        raise FleetError("the machine's own files are not valid. Run there: kairos validate")
+        raise OperationError("the machine's own files are not valid. Run there: kairos validate")
     for each in json.loads(output):
         yield [each["setting"], each["value"]]
 
@@ -91,7 +91,7 @@ async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, 
         try:
             findings = json.loads(output)
         except ValueError:
-            raise FleetError(
+            raise OperationError(
                 f"kairos doctor failed on the machine: {errors.strip().rpartition(os.linesep)[2]}"
             ) from None
         data = await asyncio.to_thread(_read_bundle, bundle) if with_bundle else b""
@@ -110,7 +110,7 @@ def _redacted(host: JobHost, value: str | list[str]) -> str | list[str]:
 
 def _read_bundle(path: Path) -> bytes:
     if path.stat().st_size > MAX_BUNDLE:
-        raise FleetError(
+        raise OperationError(
             "the machine's support bundle is too large to send. Run on that machine: kairos doctor --bundle FILE"
         )
     return path.read_bytes()
