@@ -13,7 +13,7 @@ from kairos_volumes.backup import delivery
 from kairos_volumes.backup.copies import Copies
 from kairos_volumes.holding import shelf
 from kairos_volumes.holding.retention import DAY, HOUR, RECENT, WEEK
-from kairos_volumes.holding.room import GIVEN_UP
+from kairos_volumes.holding.room import GIVEN_UP, quota_of
 from kairos_volumes.record import Record
 
 from kairos_sdk.blobs.store import Blob
@@ -352,3 +352,12 @@ async def test_a_slow_holder_that_makes_progress_stays_and_is_the_source_of_the_
         await copies.send("index/file", Blob("1" * 64, 1))
         await copies.flush()
     assert (copies.holders, takes) == (peers, [(first, []), (second, [str(first)])])
+
+
+@pytest.mark.parametrize(
+    ("disk_gb", "settings", "quota_gb"), [(2000, {}, 1000), (32, {}, 50), (2000, {"quota_mb": 7000}, 7)]
+)
+async def test_the_default_quota_is_half_of_the_disk_and_at_least_50_gb(site, monkeypatch, disk_gb, settings, quota_gb):
+    usage = SimpleNamespace(total=disk_gb * 10**9, free=disk_gb * 10**9)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: usage)
+    assert quota_of(site.add(**settings).parts) == quota_gb * 10**9
