@@ -121,7 +121,7 @@ class Decision:
             raise ValueError("the election result has no valid cluster id or incarnation id")
         ha = tuple(PeerId(raw) for raw in content["ha"][:64])
         masters = content["masters"]
-        counts = [content[name] for name in ("generation", "seen", "round")]
+        counts = (content["generation"], content["seen"], content["round"])
         if not (masters is None or type(masters) is int) or not all(type(count) is int for count in counts):
             raise ValueError("the election result has a non-integer master count, generation, node count or round")
         continues = Continuation.decode(content["continues"]) if "continues" in content else None
