@@ -130,7 +130,7 @@ async def _move_disk(directory: Path, image: Path) -> None:
         (directory / part).mkdir()
     # The image is sparse, so it reads as zeros without being initialized.
     options = ("-E", "lazy_itable_init=1,lazy_journal_init=1")
-    await must_run(["mkfs.ext4", "-q", *options, "-d", str(content), str(image), _DISK_SIZE])
+    await must_run(["mkfs.ext4", "-q", *options, "-d", str(content), str(image), _DISK_SIZE], timeout=600)
 
 
 def _is_cgroup_v2(machine: Machine) -> bool:

@@ -212,9 +212,9 @@ async def run(
     return Output(process.returncode or 0, stdout.decode(errors="replace"), stderr.decode(errors="replace"))
 
 
-async def must_run(command: Sequence[str], *, stdin: str | None = None) -> str:
+async def must_run(command: Sequence[str], *, stdin: str | None = None, timeout: float = 30.0) -> str:
     """Run a command that has to succeed and return its standard output. Raises LabError with its error output."""
-    output = await run(command, stdin=stdin)
+    output = await run(command, stdin=stdin, timeout=timeout)
     if output.code:
         raise LabError(f"{_shown(command)} failed ({output.code}): {' '.join(output.stderr.split()) or 'no output'}")
     return output.stdout
