@@ -15,7 +15,7 @@ from kairos_app.api.client_errors import AgentError, LeftError
 from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
-from kairos_app.cli.output import print_json
+from kairos_app.cli.output import make_stdout_private, print_json
 from kairos_app.cli.progress import Progress, duration_option, timeout_option
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET, UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
@@ -112,7 +112,9 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         if is_local:
             kubeconfig = with_exec_entry(kubeconfig, client.status())
         _merge(file or default_file(), kubeconfig, context, replace=replace, as_json=as_json)
-    elif as_json:
+        return
+    make_stdout_private()
+    if as_json:
         from kairos_core.yaml.parsers import load_yaml
 
         print_json(load_yaml(kubeconfig))

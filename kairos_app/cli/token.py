@@ -13,7 +13,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import json_option
-from kairos_app.cli.output import print_result
+from kairos_app.cli.output import make_stdout_private, print_result
 from kairos_app.cli.progress import WholeSeconds
 from kairos_core.crypto.token import VERSION_WITH_SECRETS, Terms, Token, format_token, new_token, parse_token
 from kairos_core.model import PeerId
@@ -64,6 +64,7 @@ def generate_token(interval: int, nodes: int | None, as_json: bool) -> None:
     token = _token(interval, nodes)
     text = format_token(token)
     quorum = token.kairos.quorum if token.kairos else None
+    make_stdout_private()
     print_result({"token": text, "interval": interval, "quorum": quorum}, text, as_json=as_json)
     if sys.stderr.isatty() and not as_json:  # a script may read both streams as the token
         click.echo(f"{_SMALLEST_FILE}\n{_NEXT_STEPS}", err=True)
@@ -99,6 +100,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     token = _token(interval, nodes, None if no_operator_key else ensure_key().peer_id)
     if approve:
         token = replace(token, kairos=replace(token.kairos or Terms(), version=VERSION_WITH_SECRETS, approve=True))
+    make_stdout_private()
     click.echo("\n".join(_config_lines(token, nodes or 1)))
     if sys.stderr.isatty():  # a script may take the recovery phrase from the last line
         _advise_on_file(has_k3s_block=pod_network_for(nodes or 1) is not None)
@@ -160,6 +162,7 @@ def _print_renewed(file: Path) -> None:
         raise click.UsageError(
             "--renew cannot be combined with other arguments: it keeps the settings of the token in the given file."
         )
+    make_stdout_private()
     click.echo(renewed_config(file, ApiClient(None)), nl=False)
 
 

@@ -45,7 +45,7 @@ class _JoinedMachine:
         self._state = state
 
     def config(self) -> Config:
-        keys = _keys_with_dots(self._documents)
+        keys = keys_with_dots(self._documents)
         if not keys:
             return self._parse(ignored=())
         try:
@@ -100,7 +100,8 @@ class _JoinedMachine:
         return engine is not None and asyncio.run(engine.service()) is not None
 
 
-def _keys_with_dots(documents: Documents) -> Sequence[str]:
+def keys_with_dots(documents: Documents) -> Sequence[str]:
+    """Return the top-level keys of some files that have a dot. Raises ConfigError."""
     roots = (read_document(name, text).root for name, text in documents)
     return list(dict.fromkeys(key for root in roots for key in root.children if "." in key))
 

@@ -154,3 +154,13 @@ def test_a_random_address_pool_avoids_existing_routes(routes: str, within: str) 
 
 def test_the_help_explains_the_nodes_option() -> None:
     assert "never forms two clusters" in " ".join(run("generate-token", "--help").output.split())
+
+
+@pytest.mark.parametrize("words", [("generate-token",), ("create-config", "--no-operator-key")])
+def test_a_file_into_which_a_token_is_redirected_becomes_private(tmp_path, words: tuple[str, ...]) -> None:
+    file = tmp_path / "token"
+    file.touch(0o644)
+    with file.open("w") as output:
+        subprocess.run([sys.executable, "-m", "kairos_app.cli", *words], stdout=output, check=True)
+    assert file.read_text()
+    assert file.stat().st_mode & 0o777 == 0o600

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import shlex
-import stat
-import sys
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import asdict
@@ -22,7 +19,7 @@ from kairos_app.builtin.access.records import record_issue, record_revocation
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, make_stdout_private, print_json, printable
 from kairos_app.cli.progress import Progress, timeout_option
 from kairos_core import ApiServerUnavailableError, ControlError
 from kairos_core.interfaces.extension import Extension, KubeconfigRequest
@@ -122,7 +119,7 @@ def _issue_kubeconfig(options: KubeconfigRequest) -> None:
     found = accounts.run(Accounts.list, failure)
     had_access = any(each.user == user for each in found)
     granted, token = accounts.run(lambda each: each.create(request), failure)
-    _make_stdout_private()
+    make_stdout_private()
     kubeconfig = connection.format_kubeconfig(cluster_name, cluster, granted, token)
     if options.as_json:
         print_json(load_yaml(kubeconfig))
@@ -137,13 +134,6 @@ def _issue_kubeconfig(options: KubeconfigRequest) -> None:
     if had_access:
         click.echo(f"The previous kubeconfig of {user} is revoked.", err=True)
     click.echo(advice, err=True)
-
-
-def _make_stdout_private() -> None:
-    """Set the mode 0600 on standard output if it is a file. A shell creates files that other users can read."""
-    with suppress(OSError):
-        if sys.platform != "win32" and stat.S_ISREG(os.fstat(sys.stdout.fileno()).st_mode):
-            os.fchmod(sys.stdout.fileno(), 0o600)
 
 
 def _summary(request: AccessRequest, granted: Access) -> str:

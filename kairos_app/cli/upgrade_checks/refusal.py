@@ -14,7 +14,9 @@ from typing import Any
 
 import yaml
 
+from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
 from kairos_app.cli.upgrade_checks.closing_ports import outside_clients
+from kairos_app.cli.upgrade_checks.ignored_lines import ignored_lines_refusal
 from kairos_app.cli.upgrade_checks.upgraded_node import CheckingJob, Interruption, UpgradedNode
 from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.install.machine_config import agent_documents
@@ -22,7 +24,7 @@ from kairos_app.install.network_files import with_applied
 from kairos_app.install.versions import running_tree
 from kairos_core.agent.assembly import make_engine, network_block
 from kairos_core.agent.state_files import DEFAULT_STATE
-from kairos_core.errors import KairosError
+from kairos_core.errors import ConfigError, KairosError
 from kairos_core.interfaces import Engine
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
@@ -59,6 +61,11 @@ def upgrade_refusal(documents: Sequence[tuple[str, str]] | None = None) -> str:
 
     `documents` are the files that the agent gets with the upgrade. By default, it keeps its own.
     """
+    if not (IS_LINUX and is_root() and DEFAULT_STATE.is_dir()):
+        return ""
+    with suppress(ConfigError):  # an agent whose files cannot be read does not run
+        if refusal := ignored_lines_refusal(documents or agent_documents(), DEFAULT_ENDPOINTS[0]):
+            return refusal
     node = _find_node(documents)
     if node is None:
         return ""
@@ -86,8 +93,6 @@ def describe(interruptions: Sequence[Interruption]) -> str:
 
 def _find_node(documents: Sequence[tuple[str, str]] | None) -> UpgradedNode | None:
     """Return this machine, if Kairos has set up Kubernetes here, and the documents are those of its network."""
-    if not (IS_LINUX and is_root() and DEFAULT_STATE.is_dir()):
-        return None
     installed = load_plugins()
     with suppress(KairosError):  # an agent whose settings are invalid does not run, so nothing relies on it
         own = with_applied(agent_documents())
