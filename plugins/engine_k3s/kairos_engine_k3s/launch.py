@@ -220,7 +220,6 @@ class Launch:
             guard=None,
             backdated="",
             mounts="",
-            login_prefix="",
             arguments=tuple(
                 _INITIALISES if text == self.rejoins else text
                 for text in self.arguments

@@ -35,6 +35,11 @@ def test_a_worker_and_a_proxy_without_a_login_need_no_further_variables(command,
     assert variables(command, url) == {"HTTPS_PROXY": url, "https_proxy": url}
 
 
+def test_a_server_that_still_runs_with_the_login_needs_a_restart():
+    lasting = Launch("k3s", ("server",), {}).lasting
+    assert environment_with_proxy(lasting, {"HTTPS_PROXY": LOGIN})["HTTPS_PROXY"] == SecretStr(PLAIN)
+
+
 def test_the_users_own_variables_stay():
     assert variables("server", HTTPS_PROXY=LOGIN) == {"HTTPS_PROXY": LOGIN, "https_proxy": LOGIN}
     assert variables("server", CONTAINERD_HTTPS_PROXY="http://other:1") == {
