@@ -26,8 +26,8 @@ if TYPE_CHECKING:
 ALONE = 30.0
 """Seconds without any peer after which the clock-free name is announced too: our clock may be wrong.
 
-Observers can recognize the network by that name. A node that may create a cluster alone still announces it at once,
-because it would otherwise create a second one before the first could find it.
+Observers can recognize the network by that name. A node without a cluster still announces it at once, even if it has
+peers: machines with the same wrong clock would otherwise create a second cluster before the first could find them.
 """
 
 
@@ -131,9 +131,9 @@ class NodeDiscoveryHost(DiscoveryHost):
         return self._shared.state_directory if self._shared is not None else None
 
     def names(self) -> RendezvousNames:
-        is_due = time.monotonic() - self._started > ALONE or self._callbacks.may_start_alone()
-        is_alone = is_due and not self._driver.gossip.membership.alive()
-        rendezvous = self._keyring.rendezvous(self._driver.clock.now(), join=is_alone)
+        is_alone = time.monotonic() - self._started > ALONE and not self._driver.gossip.membership.alive()
+        is_searching = is_alone or self._callbacks.may_create_cluster()
+        rendezvous = self._keyring.rendezvous(self._driver.clock.now(), join=is_searching)
         return RendezvousNames(rendezvous.announce, rendezvous.accept)
 
     async def changed(self) -> None:

@@ -1,4 +1,4 @@
-"""A new machine without a clock battery joins its cluster, even if its file lets it start one alone."""
+"""New machines without a clock battery join their cluster, even if they are enough to start another one."""
 
 import pytest
 
@@ -8,17 +8,19 @@ from tests.virtual_runs import run
 pytestmark = pytest.mark.simulation
 
 
-async def late_machine(lab):
+async def late_machines(lab, count):
     install_engine(lab)
-    network = Network.new(1)
-    first = await launch([await lab.add("node-1")], network)
+    network = Network.new(count)
+    first = await launch([await lab.add(f"old-{number}") for number in range(count)], network)
     await until(first, lambda seen: seen[0]["me"]["engine"] == "ready", 60, "a cluster")
-    machine = await lab.add("node-2")
-    machine.set_clock_error(-2 * 86400)
-    second = await launch([machine], network)
-    await until(second, lambda seen: seen[0]["me"]["role"], 60, "a role")
-    return (await second[0].status())["me"]["role"]
+    machines = [await lab.add(f"new-{number}") for number in range(count)]
+    for machine in machines:
+        machine.set_clock_error(-200 * 86400)
+    second = await launch(machines, network)
+    seen = await until(second, lambda seen: all(each["me"]["role"] for each in seen), 60, "roles")
+    return [each["me"]["role"] for each in seen]
 
 
-def test_a_new_machine_with_a_wrong_clock_creates_no_second_cluster():
-    assert run(late_machine).result == "worker"
+@pytest.mark.parametrize("count", [1, 2])
+def test_new_machines_with_a_wrong_clock_create_no_second_cluster(count):
+    assert run(late_machines, count).result == ["worker"] * count
