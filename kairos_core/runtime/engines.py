@@ -108,7 +108,7 @@ class EngineRunner:
         """Set the desired Kubernetes state (the plan) that the engine must apply from now on."""
         if plan != self._plan:
             is_other = self._plan is not None and (plan.role, plan.join) != (self._plan.role, self._plan.join)
-            if is_other or self._is_stopping:
+            if is_other or plan.new_cluster or self._is_stopping:
                 self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
             self._request(plan=plan)
 

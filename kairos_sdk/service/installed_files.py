@@ -29,6 +29,9 @@ __all__ = ["Disk", "DiskState"]
 RESTORED_DATA = "restored-data.json"
 """The file of `RestoreCheck` in an engine's state directory."""
 
+NEW_CLUSTER = "new-cluster.json"
+"""The file of `NewCluster` there."""
+
 _ASIDE = ".before-kairos"
 
 
@@ -174,7 +177,8 @@ class Disk:
         service = self.state().service
         for name in (log_file(service), f"{log_file(service)}.1") if service else ():
             self.remove(name)
-        self.remove(f"{self._home.state}/{RESTORED_DATA}")
+        for name in (RESTORED_DATA, NEW_CLUSTER):
+            self.remove(f"{self._home.state}/{name}")
         self.remove(self._record)
         for directory in (self._home.settings, self._home.state):
             with contextlib.suppress(OSError):

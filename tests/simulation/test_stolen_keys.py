@@ -56,7 +56,7 @@ async def steal_the_master(lab):
     await fleet.kairos("admit", "node-3", "--yes")
     await asyncio.sleep(NOTICED)
     await fleet.kairos("role", "spare", "node-3")
-    assert "old data and keys" not in await fleet.kairos(*NEW_CLUSTER.split()[1:], "--yes")
+    await fleet.kairos(*NEW_CLUSTER.split()[1:], "--yes")
     await asyncio.sleep(NOTICED)
     [advice] = set(re.findall(r"kairos cluster adopt [\w-]+", await fleet.kairos("status")))
     await fleet.nodes[1].machine.run(*advice.split())
@@ -68,11 +68,34 @@ async def steal_the_master(lab):
     assert NEW_CLUSTER not in await fleet.kairos("restore", "/run/new.age", "--dry-run")
     assert NEW_CLUSTER in await fleet.kairos("restore", "/run/old.age", "--force", "--yes")
     assert (await cluster_keys(fleet))["code"] == "cluster-keys-stolen"
-    assert "old data and keys" in await fleet.kairos(*NEW_CLUSTER.split()[1:], code=1)
 
 
 def test_a_stolen_master_is_reported_for_as_long_as_the_cluster_has_its_keys():
     run(steal_the_master)
+
+
+async def new_cluster_on_the_former_master(lab):
+    fleet = await form(lab, 1)
+    [master] = fleet.nodes
+    data = master.machine.path("/var/lib/rancher/k3s")
+    old_key = (data / "server/tls/server-ca.key").read_text()
+    await fleet.kairos(*NEW_CLUSTER.split()[1:], "--yes")
+    await asyncio.sleep(NOTICED)
+    await master.machine.run("kairos", "cluster", "adopt", (await master.status())["cluster_id"])
+    await asyncio.sleep(NOTICED)
+    await fleet.wait_until_ready()
+    new_key = (data / "server/tls/server-ca.key").read_text()
+    assert new_key != old_key
+
+    await master.stop(signal.SIGTERM)
+    await master.start()
+    await fleet.wait_until_ready()
+    assert (data / "server/tls/server-ca.key").read_text() == new_key
+    assert len(list(data.glob("server*.until-*"))) == 1
+
+
+def test_a_new_cluster_on_a_former_master_has_new_keys_and_the_old_ones_are_set_aside():
+    run(new_cluster_on_the_former_master)
 
 
 async def start_bridge(agent, config):

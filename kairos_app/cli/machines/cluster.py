@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,9 +20,6 @@ from kairos_app.cli.signing import Signer
 from kairos_app.cli.sudo import shell_program
 from kairos_core.errors import ControlError, KairosError
 
-if TYPE_CHECKING:
-    from kairos_app.api.status import StatusDocument
-
 WHAT_IT_DOES = """\
 This abandons the cluster {cluster} (generation {generation}) and creates a new, empty one:
 - all its nodes, at every site, stop taking roles in the old cluster and elect a new first master;
@@ -35,10 +31,6 @@ If the master is only off, switch it on. To keep the data and the keys, run inst
 USED_DATABASE = """\
 The old cluster stays in its external database, and a new one cannot start there. Stop Kubernetes on the old masters
 (kairos engine stop), and empty the database, or set another one in the configuration of the new masters."""
-
-SAME_KEYS = """\
-Warning: {master} is a master of the old cluster, and would start the new one with its old data and keys.
-For new keys, first choose a worker: kairos role spare NODE"""
 
 
 class _ClusterGroup(CommandGroup):
@@ -108,11 +100,8 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
     masters = printable(", ".join(draft.get("masters", ())))
     if not yes:
         _explain_new_generation(client, masters)
-    status = client.status()
-    if status["has_external_datastore"]:
+    if client.status()["has_external_datastore"]:
         click.echo(USED_DATABASE, err=True)
-    if draft and _is_master(status, draft["masters"][0]):
-        click.echo(SAME_KEYS.format(master=printable(draft["masters"][0])), err=True)
     progress.confirm("Abandon the cluster?", yes=yes)
     if signer:
         signer.confirm(draft)
@@ -128,12 +117,6 @@ def new_generation(yes: bool, force: bool, api: str | None, as_json: bool) -> No
             f"A new cluster (generation {answer['generation']}) is requested. It starts when the nodes have seen no "
             "ready master for five minutes (p2p.auto.ha.replace_after). Watch it: kairos status --watch"
         )
-
-
-def _is_master(status: StatusDocument, label: str) -> bool:
-    """Return True if a machine is a master now. `label` ends with its short peer id, as in a draft."""
-    masters = (each["peer"] for each in status["machines"] if (each["role"] or "").startswith("master"))
-    return any(label.rstrip(")").endswith(peer[-8:]) for peer in masters)
 
 
 def _explain_new_generation(client: ApiClient, masters: str) -> None:

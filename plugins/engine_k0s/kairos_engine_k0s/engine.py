@@ -77,6 +77,7 @@ from kairos_sdk.engine.foreign import (
 )
 from kairos_sdk.engine.kernel_checks import check_kernel
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
+from kairos_sdk.engine.new_cluster import NewCluster
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.apply import WantedService, converge_service
 from kairos_sdk.service.arguments import argument_value, encode_arguments, with_arguments
@@ -134,6 +135,7 @@ class K0sEngine(Engine):
 
     async def _apply(self, plan: NodePlan) -> None:
         plan = self._builder.with_database(plan)
+        await self._retire_former_controller(plan)
         lasting, launch = await asyncio.to_thread(self._builder.checked_launches, plan)
         self._profile = await asyncio.to_thread(cached_profile, self._disk, launch)
         marker = await asyncio.to_thread(self._reserve.for_plan(plan).files, kubelet_kubeconfig(launch))
@@ -380,6 +382,21 @@ class K0sEngine(Engine):
     def _read_at_start(self, launch: Launch) -> tuple[File, ...]:
         files = self._supervisor.files(launch.definition, self._program)
         return (*files, launch.configuration) if launch.configuration else files
+
+    async def _retire_former_controller(self, plan: NodePlan) -> None:
+        """Set the data and keys of another cluster aside. k0s would serve them again."""
+        cluster = NewCluster(self._disk, HOME)
+        if not await asyncio.to_thread(cluster.has_former_data, plan):
+            return
+        launch = await asyncio.to_thread(self._builder.launch, plan)
+        await asyncio.to_thread(self._builder.mounts(launch).require)
+        state = await asyncio.to_thread(self._disk.state)
+        if state.service:
+            await self._supervisor.stop(state.service)
+            await finish_in_thread(self._retire_controller, launch.data_directory)
+            await finish_in_thread(self._disk.retire, f"{launch.data_directory}/db")  # SQLite
+            await leave_former_cluster(self._disk, launch)
+        await finish_in_thread(cluster.begin, plan)
 
     def _retire_controller(self, data_directory: str) -> None:
         """Rename a former master's etcd data and keys. They would stop k0s from rejoining as a master."""

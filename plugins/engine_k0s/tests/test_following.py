@@ -25,6 +25,19 @@ async def test_a_worker_is_restarted_only_when_its_masters_address_changes(machi
 
 
 @pytest.mark.system
+async def test_a_master_creates_a_new_cluster_with_new_keys_and_keeps_the_old_ones(machine):
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    data = master.root / "var/lib/k0s"
+    old_key = (data / "pki/ca.key").read_text()
+    for _ in range(2):
+        await engine.apply(replace(master.plan(Role.MASTER), new_cluster="kairos-2"))
+        await reached(engine, EngineState.READY)
+    assert (data / "pki/ca.key").read_text() != old_key
+    assert [each.read_text() for each in data.glob("pki.until-*/ca.key")] == [old_key]
+
+
+@pytest.mark.system
 async def test_the_snapshot_of_an_external_database_gives_another_master_the_clusters_keys(machine, tmp_path):
     master, heir = machine("master"), machine("heir")
     engine, other, database = master.engine(), heir.engine(), SecretStr(f"sqlite://{tmp_path}/external")

@@ -1,14 +1,21 @@
-"""Guards a server's data: notices its loss, and sets it aside when the machine becomes a worker. Calls block."""
+"""Guards a server's data: notices its loss, and sets it aside if the machine becomes a worker or changes its cluster.
+
+The plain functions block.
+"""
 
 from __future__ import annotations
 
 import logging
+import shlex
 from pathlib import Path
 
 from kairos_core import EngineError, NodePlan
+from kairos_engine_k3s.arguments import parse_arguments
+from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.launch import ADOPTION_BACKUP, HAS_DATA, Launch, token_of
-from kairos_engine_k3s.server_directory import OWN, SQLITE
+from kairos_engine_k3s.server_directory import OWN, SQLITE, ServerDirectory
 from kairos_engine_k3s.token_store import TokenStore
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.data_mounts import require_unmoved
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.definition import File
@@ -27,6 +34,17 @@ def retire_server(disk: Disk, data_directory: str) -> None:
     retired = disk.retire(f"{data_directory}/server", OWN)
     if retired is not None:
         _log.warning("this machine is a worker now; the data of its control plane is kept in %s", retired)
+
+
+async def empty_server(disk: Disk, launch: Launch) -> None:
+    """Set a stopped server's data and keys aside. The user's manifests stay, and the files that its arguments name."""
+    await finish_in_thread(disk.remove, launch.kubeconfig)
+    server = ServerDirectory(disk, launch.data_directory, argument_value(launch.effective, "etcd-snapshot-dir") or "")
+    if not await finish_in_thread(server.path.exists):
+        return
+    with datastore_errors(f"set the former cluster's data in {server.path} aside"):
+        async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
+            pass  # k3s creates the new content
 
 
 def retire_adoption_backups(disk: Disk, data_directory: str) -> None:

@@ -226,6 +226,21 @@ async def test_a_node_runs_only_one_k3s_service_after_a_role_change(machine: Mak
     assert not (other.root / "etc/rancher/k3s/k3s-agent.env").exists()
 
 
+async def test_a_server_of_another_cluster_sets_its_data_aside_once_and_joins_as_a_server(machine: Make) -> None:
+    _, join = await begun(machine("master"))
+    moving = machine("moving")
+    engine, _ = await begun(moving)
+    data = moving.root / "var/lib/rancher/k3s"
+    (data / "server/manifests").mkdir(exist_ok=True)
+    (data / "server/manifests/mine.yaml").touch()
+    for _ in range(2):
+        await engine.apply(replace(moving.plan(Role.HA, join), new_cluster="kairos-2"))
+        assert (await reached(engine, EngineState.READY)).join_token == join.token
+    [kept] = data.glob("server*.until-*")
+    assert (kept / "db/etcd").exists()
+    assert (data / "server/manifests/mine.yaml").exists()
+
+
 async def test_a_former_k3s_server_can_rejoin_as_a_server(machine: Make) -> None:
     machines, engines, join = await formed(machine)
     changing, engine = machines[1], engines[1]
