@@ -2,7 +2,8 @@
 
 An ingress controller loads only the Secrets that an Ingress names. Kairos must not edit the user's Ingress, which
 belongs to Helm or to another tool. So it keeps an Ingress of its own beside it, with the same hosts, no paths, and a
-tls section. That one also keeps the certificate loaded while the user adds or removes a tls section.
+tls section. That one also keeps the certificate loaded while the user adds or removes a tls section. A Secret that the
+user's Ingress names is left to the user, who may create it at any time.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def _text_of(secret: Object, key: str) -> str:
 def secrets_of_users(
     ingresses: Iterable[Ingress], secrets: Mapping[str, Certificate], before: Collection[str]
 ) -> frozenset[str]:
-    """Return the users' Secrets that Ingresses name. One of `before` stays while it is missing.
+    """Return the users' Secrets that Ingresses and Gateways name. One of `before` stays while it is missing.
 
     Users renew a certificate with `kubectl delete secret` and `kubectl create secret`, so the name must stay free.
     """
@@ -198,7 +199,9 @@ class Certificates:
         rivals = {}
         for key, ingress in sorted(named.items()):
             certificate = self.secrets.get(key, _MISSING)
-            for host in () if certificate.is_own else (*certificate.names, certificate.common_name):
+            if certificate.is_own and not certificate.is_copy:
+                continue
+            for host in (*certificate.names, certificate.common_name):
                 served = self.secrets.get(self._served.get(host, ""))
                 if served and (served.start, served.end) != (certificate.start, certificate.end):
                     rivals[host] = key, ingress
@@ -214,11 +217,12 @@ class Certificates:
         """Return the Secret that Kairos fills for a host of an object, or ""."""
         if ingress.no_https or self._has_users_certificate(host):
             return ""
+        if ingress.kind == "Ingress":
+            return _own_key(ingress) if self.secrets.get(_own_key(ingress), _MISSING).is_own else ""
+        # A Gateway's listener does not work without the Secret that it names.
         named = ingress.tls.get(host, "")
         if named in ingress.secrets and named not in self._reserved and self.secrets.get(named, _MISSING).is_own:
             return named
-        if ingress.kind == "Ingress" and self.secrets.get(_own_key(ingress), _MISSING).is_own:
-            return _own_key(ingress)
         return ""
 
     def _wanted_secrets(self) -> dict[str, list[str]]:

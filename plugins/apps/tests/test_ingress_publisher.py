@@ -157,14 +157,14 @@ async def test_an_ingress_without_tls_gets_a_certificate_until_it_is_deleted(mas
 
 @pytest.mark.parametrize("days_old", [61, -30])
 async def test_an_old_certificate_or_one_from_the_future_is_replaced(master, days_old):
-    await master.add("shop", "*.shop.kairos", tls=[{"secretName": "own"}])
+    await master.add("shop", "*.shop.kairos")
     await master.enable()
-    await master.chain("own")
+    await master.chain("shop-kairos-tls")
     key = parse_key(b64decode((await master.api.get("Secret", "kube-system", "kairos-ca"))["data"]["ca.key"]).decode())
     signer = Authority(master.signed["https/kairos"]["intermediate"], key)
     old, old_key = signer.issue(["*.shop.kairos"], datetime.now(UTC) - timedelta(days_old))
-    await master.put_secret("own", old, old_key)
-    verify(await master.chain("own", unlike=old), "www.shop.kairos")
+    await master.put_secret("shop-kairos-tls", old, old_key)
+    verify(await master.chain("shop-kairos-tls", unlike=old), "www.shop.kairos")
 
 
 def set_clock_ahead(monkeypatch, error):
@@ -241,10 +241,10 @@ async def test_a_name_that_is_taken_gets_no_certificate(master, host):
     master.signed |= {"names/db": ["10.1.0.9"], "names/*.signed": ["10.1.0.9"]}
     await master.enable()
     await master.add("shop", "shop.kairos")
-    await master.add("late", host, "kube-system", tls=[{"hosts": [host], "secretName": "late"}])
+    await master.add("late", host, "kube-system")
     await master.until_reported(f"{host} in the Ingress kube-system/late is ignored")
     await master.until_listed("https://shop.kairos")
-    assert await master.api.get("Secret", "kube-system", "late") is None
+    assert await master.api.get("Secret", "kube-system", "late-kairos-tls") is None
 
 
 async def test_a_master_issues_certificates_only_when_the_first_one_is_offline(master):
@@ -279,33 +279,29 @@ async def test_a_host_that_no_secret_of_the_tls_section_covers_gets_a_certificat
     assert await master.names("Secret") == ["shop-kairos-tls"]
 
 
-async def test_the_certificate_follows_a_tls_section_that_comes_and_goes(master):
-    await master.add("shop", "shop.kairos", ingressClassName="traefik")
+async def test_the_user_can_create_the_secret_of_an_ingress_at_any_time(master):
+    await master.add("shop", "shop.kairos", ingressClassName="traefik", tls=[{"secretName": "chart"}])
     await master.enable()
-    await master.until_listed("https://shop.kairos")
-    for tls, secret in (([{"secretName": "chart"}], "chart"), (None, "shop-kairos-tls")):
-        await master.api.patch(KIND, "default", "shop", {"spec": {"tls": tls}})
-        await master.until_found(lambda: master.own_tls("shop"), {secret: ["shop.kairos"]})
-        await master.until_found(lambda: master.names("Secret"), [secret])
+    await master.until_found(lambda: master.own_tls("shop"), {"shop-kairos-tls": ["shop.kairos"]})
+    assert await master.names("Secret") == ["shop-kairos-tls"]
+    await master.put_secret("chart", *ROOT.issue(["shop.kairos"], datetime.now(UTC)))
+    await master.until_found(lambda: master.names("Secret"), ["chart"])
     own = await master.api.get(KIND, "default", "shop-kairos-tls")
     assert own["spec"]["ingressClassName"] == "traefik"
     assert not own["metadata"]["annotations"]
 
 
-@pytest.mark.parametrize(
-    ("annotation", "left"), [({"kairos.io/https": "false"}, []), ({"cert-manager.io/issuer": "a"}, ["shop-kairos-tls"])]
-)
-async def test_an_annotation_frees_the_name_of_a_secret_that_kairos_has_filled(master, annotation, left):
-    await master.add("shop", "shop.kairos", tls=[{"secretName": "chart"}])
+async def test_the_annotation_for_no_https_deletes_the_secret(master):
+    await master.add("shop", "shop.kairos")
     await master.enable()
-    await master.chain("chart")
-    await master.api.patch(KIND, "default", "shop", {"metadata": {"annotations": annotation}})
-    await master.until_found(lambda: master.names("Secret"), left)
+    await master.chain("shop-kairos-tls")
+    await master.api.patch(KIND, "default", "shop", {"metadata": {"annotations": {"kairos.io/https": "false"}}})
+    await master.until_found(lambda: master.names("Secret"), [])
 
 
-@pytest.mark.parametrize("secret", ["chart", "shop-kairos-tls"])
-async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(master, secret):
-    await master.add("shop", "shop.kairos", **({"tls": [{"secretName": secret}]} if secret == "chart" else {}))
+async def test_a_certificate_that_the_user_puts_into_a_secret_of_kairos_stays(master):
+    secret = "shop-kairos-tls"
+    await master.add("shop", "shop.kairos")
     await master.enable()
     await master.until_listed("https://shop.kairos")
     expired, key = ROOT.issue(["shop.kairos"], datetime.now(UTC) - timedelta(100))
@@ -464,7 +460,7 @@ async def test_an_http_route_gets_a_name_and_its_gateway_a_certificate(master):
 async def test_a_change_of_one_ingress_reads_no_other_certificate(master, monkeypatch):
     urls = [f"https://app-{number}.kairos" for number in range(3)]
     for number in range(3):
-        await master.add(f"app-{number}", f"app-{number}.kairos", tls=[{"secretName": f"app-{number}"}])
+        await master.add(f"app-{number}", f"app-{number}.kairos")
     await master.enable()
     await master.until_listed(*urls)
     paths = []
@@ -475,12 +471,12 @@ async def test_a_change_of_one_ingress_reads_no_other_certificate(master, monkey
         return await send(client, method, path, *arguments, **options)
 
     # The writes are made in order, so those of the earlier plans are done once this one is.
-    await master.add("first", "first.kairos", tls=[{"secretName": "first"}])
+    await master.add("first", "first.kairos")
     await master.until_listed(*urls, "https://first.kairos")
     monkeypatch.setattr(KubernetesClient, "_request", counting)
     await master.api.patch(KIND, "default", "app-0", {"metadata": {"labels": {"team": "blue"}}})
-    await master.api.patch("Secret", "default", "app-1", {"metadata": {"annotations": {"note": "new"}}})
-    await master.add("last", "last.kairos", tls=[{"secretName": "last"}])
+    await master.api.patch("Secret", "default", "app-1-kairos-tls", {"metadata": {"annotations": {"note": "new"}}})
+    await master.add("last", "last.kairos")
     await master.until_listed(*urls, "https://first.kairos", "https://last.kairos")
     read = [each for each in paths if "/secrets/app-" in each or "/secrets?" in each]
-    assert read == ["/api/v1/namespaces/default/secrets/app-1"]  # the patch above
+    assert read == ["/api/v1/namespaces/default/secrets/app-1-kairos-tls"]  # the patch above

@@ -203,6 +203,39 @@ def test_another_certificate_for_a_host_is_reported_wherever_an_ingress_names_it
     assert "the Secret staging/tls, which the Ingress staging/web uses" in state.https_problem.message
 
 
+ISSUED = Certificate(is_own=True, names=frozenset({"b.kairos"}), end=NOW + timedelta(80), signer="ca")
+
+
+def plan_with_chart(loaded, secrets):
+    """The user's Ingress names the Secret `chart`, and Kairos' Ingress names `loaded`."""
+    own = ingress("a/b-kairos-tls", "b.kairos", tls=[{"secretName": loaded}])
+    own = replace(own, is_own=True, backends={"b.kairos": ()})
+    return plan_for(ingress("a/b", "b.kairos", tls=[{"secretName": "chart"}]), own, secrets=secrets)
+
+
+def test_the_secret_that_an_ingress_names_is_not_created():
+    plan = plan_for(ingress("a/b", "b.kairos", tls=[{"secretName": "chart"}]))
+    assert issued(plan) == {"Secret a/b-kairos-tls": ["b.kairos"]}
+
+
+def test_a_secret_with_the_users_name_is_deleted_only_after_its_replacement_is_loaded():
+    def changes(loaded, *names):
+        plan = plan_with_chart(loaded, dict.fromkeys(names, ISSUED))
+        assert plan.states[0].has_certificate
+        return [(each.action, str(each.target)) for each in plan.changes if each.target.namespace == "a"]
+
+    both = "a/chart", "a/b-kairos-tls"
+    assert changes("chart", "a/chart") == [(Action.ISSUE, "Secret a/b-kairos-tls")]
+    assert changes("chart", *both) == [(Action.APPLY, "Ingress a/b-kairos-tls")]
+    assert changes("b-kairos-tls", *both) == [(Action.DELETE, "Secret a/chart")]
+
+
+def test_a_copy_that_an_ingress_names_is_reported_because_it_is_not_renewed():
+    copy = replace(ISSUED, is_copy=True, end=NOW + timedelta(5))
+    [state] = plan_with_chart("b-kairos-tls", {"a/chart": copy, "a/b-kairos-tls": ISSUED}).states
+    assert "may be served with the certificate in the Secret a/chart" in state.https_problem.message
+
+
 def test_a_certificate_with_only_a_common_name_is_reported():
     own = Certificate(is_own=True, names=frozenset({"b.kairos"}), end=NOW + timedelta(80), signer="ca")
     ingresses = [
@@ -238,7 +271,7 @@ def test_traefik_does_not_send_a_host_without_paths_to_the_default_backend(name,
 def test_thousands_of_tls_entries_give_one_certificate():
     tls = [{"secretName": f"tls-{number}"} for number in range(5000)]
     plan = plan_for(ingress("a/b", *numbered("app", 400), tls=tls))
-    assert list(issued(plan)) == ["Secret a/tls-0"]
+    assert list(issued(plan)) == ["Secret a/b-kairos-tls"]
 
 
 SHARED = {"allowedRoutes": {"namespaces": {"from": "All"}}}
@@ -296,10 +329,9 @@ def test_a_host_stays_in_the_full_certificate_of_a_gateway():
 
 
 def test_an_object_of_another_namespace_cannot_stop_the_renewal_of_a_secret():
-    other = gateway(tls={"certificateRefs": [{"namespace": "shop", "name": "tls"}]})
-    shop = ingress("shop/web", "shop.kairos", tls=[{"secretName": "tls"}])
-    plan = plan_for(shop, routes=[route("other.kairos")], gateways=other)
-    assert issued(plan) == {"Secret shop/tls": ["shop.kairos"]}
+    other = gateway(tls={"certificateRefs": [{"namespace": "shop", "name": "web-kairos-tls"}]})
+    plan = plan_for(ingress("shop/web", "shop.kairos"), routes=[route("other.kairos")], gateways=other)
+    assert issued(plan) == {"Secret shop/web-kairos-tls": ["shop.kairos"]}
 
 
 def test_a_namespace_with_an_unreadable_ingress_keeps_its_hosts_and_certificates():

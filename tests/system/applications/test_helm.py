@@ -170,11 +170,11 @@ async def check_upgrades_and_rollbacks(helm, visitor):
 
     await until_only("shop-kairos-tls")
     await helm.deploy_shop("upgrade", "missing")
-    await until_only("missing")
+    await until_only("shop-kairos-tls")
     await helm.deploy_shop("upgrade")
     await until_only("shop-kairos-tls")
     await helm.run("rollback", "shop", "2", "--wait")
-    await until_only("missing")
+    await until_only("shop-kairos-tls")
 
     await helm.kubectl.run("create", "secret", "tls", "own", "-n", "shop", "--cert=/run/own.crt", "--key=/run/own.key")
     own = await helm.certificate("own")
