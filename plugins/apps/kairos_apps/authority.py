@@ -57,11 +57,21 @@ class Authority:
     key: PrivateKey
 
     @classmethod
-    def root(cls, operator: Identity) -> Authority:
-        """Derive the root from the operator key. It is the same each time, so the recovery phrase recovers it."""
-        key = ec.derive_private_key(1 + int.from_bytes(operator.secret("https root")[:31]), ec.SECP256R1())
-        name = _name(f"Kairos root {operator.peer_id.short}")
-        serial = 1 + int.from_bytes(operator.peer_id.public_key[:16])
+    def root(cls, operator: Identity, network: str = "") -> Authority:
+        """Derive a cluster's root from the operator key. It is the same each time, so the recovery phrase recovers it.
+
+        Without `network`, this is the root that Kairos 0.8.0 gives all clusters of the key.
+        """
+        secret = operator.secret("https root", network.encode())
+        key = ec.derive_private_key(1 + int.from_bytes(secret[:31]), ec.SECP256R1())
+        # Trust stores tell roots apart by their names and serial numbers.
+        label = operator.peer_id.short
+        identifier = operator.peer_id.public_key
+        if network:
+            identifier = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
+            label = identifier[:4].hex()
+        name = _name(f"Kairos root {label}")
+        serial = 1 + int.from_bytes(identifier[:16])
         draft = x509.CertificateBuilder(name, name, key.public_key(), serial, *_ROOT_VALIDITY)
         return cls(_sign(_as_authority(draft, key.public_key(), depth=1), key), key)
 

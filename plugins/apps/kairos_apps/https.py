@@ -26,11 +26,13 @@ from kairos_apps.listing import AUTHORITIES
 from kairos_apps.report import Report, matching
 from kairos_apps.table import get_reports
 from kairos_apps.trust_stores import TrustStore, trust_stores, unreached_browsers
-from kairos_core import ControlError
+from kairos_core import ConfigError, ControlError
 from kairos_core.yaml.encoding import decode_text
 
 WAIT = 30.0
 """Seconds that a command waits for a master."""
+
+_NOT_A_ROOT = "this is not a root certificate of Kairos. Expected: kairos https certificate"
 
 T = TypeVar("T")
 
@@ -74,7 +76,7 @@ def trust(api: str | None) -> None:
 @api_option
 def untrust(file: BinaryIO | None, api: str | None) -> None:
     """Undo `kairos https trust`. FILE is a saved root certificate, for a cluster that is gone."""
-    root = decode_text(file.read(), file.name) if file else _root(ApiClient(api))
+    root = _read_root(file) if file else _root(ApiClient(api))
     with _stores(root) as stores:
         for store in _change_each(list(filter(TrustStore.has_certificate, stores)), is_trusted=False):
             click.echo(f"Removed the root certificate from {store.name}.")
@@ -141,13 +143,14 @@ def _sign_authority(client: ApiClient, timeout: float) -> None:
     """Ask the masters for a key, and certify it. The private key never leaves the cluster."""
     signer = Signer.require(client, "enable HTTPS")
     before = _certificates(client)
-    root = Authority.root(signer.key)
+    network = _network_of_root(client, before, str(signer.key.peer_id))
+    root = Authority.root(signer.key, network)
     name = AUTHORITIES + client.status()["network_id"]
-    value = {"operator": str(signer.key.peer_id), "root": root.certificate}
+    value = {"operator": str(signer.key.peer_id), "network": network, "root": root.certificate}
     if not before:
         signer.set_value(name, value)
     elif before["root"] != root.certificate:
-        click.echo("The operator key has changed, so each device must trust the new root certificate.", err=True)
+        click.echo("The cluster's root changes, so each device must trust the new root certificate.", err=True)
     key = _wait_for(lambda: client.get("https")["key"], "a ready master with Kairos 0.3 or later", timeout)
     if before.get("root") == root.certificate and not _is_due(client):
         return
@@ -155,6 +158,21 @@ def _sign_authority(client: ApiClient, timeout: float) -> None:
         signer.set_value(name, {**value, "intermediate": root.issue_intermediate(key, datetime.now(UTC))})
     except ValueError:
         raise ControlError("the master has sent an invalid key for its CA. See: kairos doctor") from None
+
+
+def _network_of_root(client: ApiClient, before: Mapping[str, str], operator: str) -> str:
+    """Return the network from which the root is derived, or "" for the root that the key's older clusters share.
+
+    A rebuilt cluster has a new network, but keeps the recorded one, so that devices still trust it.
+    """
+    if before.get("operator") == operator:
+        if network := before.get("network"):
+            return network
+        intermediate = before.get("intermediate")
+        if not intermediate or parse(intermediate).not_valid_after_utc - datetime.now(UTC) > INTERMEDIATE_RENEWAL:
+            return ""
+    status = client.status()
+    return f"{status['network_hash']}/{status['network_id']}"
 
 
 def _wait_for(find: Callable[[], T], what: str, timeout: float) -> T:
@@ -167,6 +185,13 @@ def _wait_for(find: Callable[[], T], what: str, timeout: float) -> T:
     return found
 
 
+def _read_root(file: BinaryIO) -> str:
+    try:
+        return decode_text(file.read(), "the file")
+    except ConfigError:  # such as a certificate in DER format
+        raise ControlError(_NOT_A_ROOT) from None
+
+
 def _parse_root(root: str) -> x509.Certificate:
     """Parse a root. It must be limited to .kairos, so that a user need not trust the operator."""
     try:
@@ -175,7 +200,7 @@ def _parse_root(root: str) -> x509.Certificate:
         if not name.startswith("Kairos root ") or not any(each.value == ONLY_KAIROS for each in parsed.extensions):
             raise ValueError(name)
     except ValueError:
-        raise ControlError("this is not a root certificate of Kairos. Expected: kairos https certificate") from None
+        raise ControlError(_NOT_A_ROOT) from None
     return parsed
 
 
