@@ -49,7 +49,7 @@ Feature: TypeAlias = Literal["overlay", "elastic-ip", "global-discovery", "relay
     elastic-ip        network    attached second, if `kubevip.eip` is enabled; never by a bridge
     global-discovery  discovery  left out if `p2p.disable_dht`
     relaying          discovery  always runs, but counts as a way to find peers only with `p2p.relays`
-    port-mapping      discovery  only accepts incoming peers, so it never counts as a way to find peers
+    port-mapping      discovery  finds no peers; left out without a global discovery, `p2p.relays` or `p2p.peers`
     dns               job        serves the names that `p2p.dns` asks for
 
 A node attaches one network of each feature. A list in `p2p.plugins` overrides which providers run, and in which order.

@@ -70,9 +70,13 @@ def _discoveries(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str
     if p2p.plugins.discovery is not None:
         names = _without_failed(Kind.DISCOVERY, p2p.plugins.discovery, plugins)
         return tuple(offer.name for offer in plugins.select(Kind.DISCOVERY, names))
-    is_global = switches(config, p2p)["global-discovery"]
-    installed = plugins.offers(Kind.DISCOVERY).values()
-    return tuple(offer.name for offer in installed if is_global or offer.feature != "global-discovery")
+    offers = list(plugins.offers(Kind.DISCOVERY).values())
+    if not switches(config, p2p)["global-discovery"]:
+        offers = [offer for offer in offers if offer.feature != "global-discovery"]
+    has_dht = any(offer.feature == "global-discovery" for offer in offers)
+    if not (has_dht or p2p.relays or p2p.peers):  # all peers are in the LAN, so the router need not open a port
+        offers = [offer for offer in offers if offer.feature != "port-mapping"]
+    return tuple(offer.name for offer in offers)
 
 
 def _networks(config: Config, p2p: P2P, plugins: PluginRegistry) -> tuple[str, ...]:

@@ -108,6 +108,24 @@ def test_a_missing_plugin_causes_no_warning_if_its_feature_is_not_needed(tmp_pat
     assert parts(tmp_path, without("discovery-mdns", "discovery-dht"), seeds).warnings == []
 
 
+@pytest.mark.parametrize(
+    ("lines", "is_asked"),
+    [
+        ("", True),
+        ("  disable_dht: true\n", False),
+        ("  disable_dht: true\n  peers: ['192.0.2.1:7373']\n", True),
+        ("  disable_dht: true\n  relays: ['192.0.2.1:7374']\n", True),
+        ("  disable_dht: true\n  plugins: {discovery: [mdns, portmap]}\n", True),
+    ],
+)
+def test_the_router_is_asked_for_ports_only_if_other_sites_can_be_found(tmp_path, lines, is_asked):
+    assert ("portmap" in parts(tmp_path, load_plugins(), lines).discoveries) is is_asked
+
+
+def test_the_router_is_not_asked_for_ports_without_the_dht_plugin(tmp_path):
+    assert "portmap" not in parts(tmp_path, without("discovery-dht")).discoveries
+
+
 def test_a_missing_mdns_plugin_gives_a_warning_only_without_dht_and_relays(tmp_path):
     dht = "  bootstrap: ['192.0.2.1:7373']\n"
     assert set(parts(tmp_path, load_plugins(), dht).discoveries) == {"mdns", "dht", "portmap", "relay"}

@@ -20,6 +20,7 @@ STEP = 60.0
 """Timeouts in seconds for discovery (measured: 2) and for VPN traffic (3), with room for load."""
 
 MAY_ASK = {"KAIROS_PORTMAP": "on"}
+ONLY_PORTMAP = {"discovery": ["portmap"]}
 """Enables port mapping, for machines behind a lab router."""
 
 REAL_ROUTER = """
@@ -107,11 +108,11 @@ async def test_an_agent_releases_its_port_mappings_on_exit_and_renews_them_after
     site = await add_site(lab, "shop")
     await serve_port_control(lab, "shop")
     [router], network = lab.machines, Network.new(2)
-    [agent] = await start([site], network)
+    [agent] = await start([site], network, plugins=ONLY_PORTMAP)
     await forwarded(router, 3)  # gossip by UDP and TCP, and the VPN
     await agent.stop()
     await forwarded(router, 3)
-    [agent] = await start([site], network)
+    [agent] = await start([site], network, plugins=ONLY_PORTMAP)
     await eventually(site, lambda shown: "(UDP, TCP) and" in shown, "kairos", "doctor")
     await agent.stop(signal.SIGTERM)
     await forwarded(router, 0)
@@ -125,7 +126,7 @@ async def test_doctor_reports_that_miniupnpd_refuses_mappings_on_a_private_addre
     async with asyncio.timeout(STEP):
         while "Listening for NAT-PMP/PCP" not in server.last_lines():  # noqa: ASYNC110 - polls another process
             await asyncio.sleep(0.1)
-    await start([site], Network.new(2))
+    await start([site], Network.new(2), plugins=ONLY_PORTMAP)
     await eventually(
         site, lambda shown: "192.168.1.1 refuses to forward ports: NO_RESOURCES" in shown, "kairos", "doctor"
     )
