@@ -56,8 +56,10 @@ async def form(lab, version, program):
     install_engine(lab)
     network = Network.new(2, operator=has(version, "0.1.0"))
     agents = [Node(await lab.add(f"node-{number}"), program) for number in range(2)]
+    # The first build's VPN does not run with today's cryptography library.
+    settings = {"dns": True} if has(version, "0.1.0") else {"vpn": {"create": False}}
     for agent in agents:
-        agent.configure(network.cloud_config(dns=True))
+        agent.configure(network.cloud_config(**settings))
         if network.operator_key:
             agent.machine.path(KEY_FILE).write_text(network.operator_key)
         await agent.start()

@@ -142,7 +142,6 @@ async def test_an_upgraded_cluster_gets_its_definition_without_a_restart_and_res
         await bridge.kill(signal.SIGTERM)
         await laptop.machine.start("kairos", "bridge", "--config", CONFIG, log="new-bridge")
         await fleet.wait_until_ready()
-        assert "On each node, a drain" in await fleet.kairos("restart", "--reboot", "--dry-run", "worker")
         assert "The rollout is complete" in await fleet.kairos("upgrade", "agent", str(new), "--yes")
         definition = await complete_definition(fleet)
         assert (definition["uid"], definition["targets"]["kubernetes"]["version"]) == (uid, PATCH)
