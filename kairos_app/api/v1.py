@@ -102,6 +102,8 @@ async def _kubeconfig(call: Call) -> Response:
     if direct not in ("true", "false"):
         raise Refusal(400, "bad_query", f"direct must be true or false, not {direct[:32]!r}")
     try:
+        if call.query.get("ask") == "true":
+            call.control.ask_for_kubeconfig()
         text = call.control.direct_kubeconfig() if direct == "true" else call.control.kubeconfig()
     except ControlError as error:
         command = "kairos get-kubeconfig --merge" if isinstance(error, NotGrantedError) else None

@@ -101,7 +101,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     client = ApiClient(api)
     if not network_id:
         ClusterNotice.omit_warning()
-    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait)
+    kubeconfig = fetch_kubeconfig(client, direct=direct, network_id=network_id, wait=wait, may_ask=True)
     is_local = f"server: {_LOCAL_SERVER}" in kubeconfig and not direct
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
@@ -146,18 +146,27 @@ def _issue_for_user(**options: Any) -> None:
 
 
 def fetch_kubeconfig(
-    client: ApiClient, *, direct: bool = False, network_id: str | None = None, wait: float | None = None
+    client: ApiClient,
+    *,
+    direct: bool = False,
+    network_id: str | None = None,
+    wait: float | None = None,
+    may_ask: bool = False,
 ) -> str:
     """Return the admin kubeconfig from the agent. With `direct`, its server is never the local load balancer.
 
     Waits up to `wait` seconds for the agent and a ready master, and shows progress on standard error. Raises
     ControlError if there is no kubeconfig by then, or if the agent is in a network other than `network_id`.
 
+    With `may_ask`, a worker asks the masters for it, unless the network has an operator key.
+
     The result has only a server's URL, the CA, a certificate and its key. Without these, raises EngineError.
     """
     from kairos_app.kubeconfig.rewrite import rebuild_kubeconfig
 
     query = {"direct": "true"} if direct else {}
+    if may_ask:
+        query["ask"] = "true"
     progress = None if wait is None else Progress(wait)
     while True:
         try:

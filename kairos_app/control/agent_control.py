@@ -13,7 +13,7 @@ from kairos_app.control.finding_publisher import publish_findings
 from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
-from kairos_app.control.kubeconfig import admin_kubeconfig
+from kairos_app.control.kubeconfig import admin_kubeconfig, ask_for_kubeconfig
 from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.operator_keys import describe_disagreement
@@ -391,6 +391,9 @@ class AgentControl(Control):
 
     def kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, self.failover)
+
+    def ask_for_kubeconfig(self) -> None:
+        ask_for_kubeconfig(self._node)
 
     def direct_kubeconfig(self) -> str:
         return admin_kubeconfig(self._node, None)

@@ -259,6 +259,9 @@ class Control(ABC):
     def kubeconfig(self) -> str:
         """Return the cluster's kubeconfig with a server address that works from here. Raises ControlError."""
 
+    def ask_for_kubeconfig(self) -> None:  # noqa: B027 - optional
+        """On a worker, ask the masters for the kubeconfig, unless there is an operator key. Raises ControlError."""
+
     def direct_kubeconfig(self) -> str:
         """Return a kubeconfig for other machines, which never points to a local load balancer. Raises ControlError."""
         return self.kubeconfig()

@@ -58,6 +58,19 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
         raise ControlError(str(error)) from error
 
 
+def ask_for_kubeconfig(node: Node) -> None:
+    """Ask the masters for the kubeconfig, if this is a node that gets it only on request. Raises ControlError."""
+    if node.reconciler.actions.role not in (Role.WORKER, Role.NONE) or node.kind == "operator":
+        return
+    if node.reconciler.look().mandate is not None:
+        return
+    try:
+        node.reconciler.reconciler.ask_for_kubeconfig()
+    except ValueError as error:
+        raise ControlError(f"cannot ask the masters for the kubeconfig: {error}") from error
+    node.driver.flush()
+
+
 def _require_right_to_kubeconfig(node: Node, view: View, masters: set[PeerId]) -> None:
     """Raise ControlError if the masters will not share the kubeconfig with this bridge, however long it waits."""
     comparison = compare_keys(node)
@@ -70,12 +83,13 @@ def _require_right_to_kubeconfig(node: Node, view: View, masters: set[PeerId]) -
 
 def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
     role = node.reconciler.actions.role
-    if role in (Role.WORKER, Role.NONE):
+    own = view.nodes.get(view.me)
+    if role in (Role.WORKER, Role.NONE) and not (own and own.wants_kubeconfig):
         state = "is a worker" if role is Role.WORKER else "has no role"
-        return (
-            f"this node {state}, and only masters and bridges can decrypt the kubeconfig. Run the command on a "
-            "master, or on a machine that runs: kairos bridge"
-        )
+        advice = "Run the command on a master, or on a machine that runs: kairos bridge"
+        if view.mandate is None:
+            return f"this node {state}, and has the kubeconfig only for `kairos get-kubeconfig`. {advice}"
+        return f"this node {state}, and with an operator key only masters and bridges get the kubeconfig. {advice}"
     if unsigned := examine_unsigned_change(node):
         return as_warning(unsigned)
     ready = [report for report in view.reports.values() if report.engine == "ready"]

@@ -366,7 +366,10 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
         return None
     role = Role(wish) if wish else None
-    node = NodeEntry(entry.author, wish=role, seal_key=seal_key, addresses=addresses, **texts)
+    wants_kubeconfig = content.get("wants_kubeconfig") is True
+    node = NodeEntry(
+        entry.author, wish=role, seal_key=seal_key, addresses=addresses, wants_kubeconfig=wants_kubeconfig, **texts
+    )
     return entry.author, node
 
 

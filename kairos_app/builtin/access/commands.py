@@ -110,7 +110,7 @@ def _issue_kubeconfig(options: KubeconfigRequest) -> None:
     if options.server is not None:
         connection.check_server(options.server)
     client = ApiClient(options.api)
-    admin_kubeconfig = fetch_kubeconfig(client, network_id=options.network_id, wait=options.wait)
+    admin_kubeconfig = fetch_kubeconfig(client, network_id=options.network_id, wait=options.wait, may_ask=True)
     accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if options.wait is None else options.wait)
     cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), options.server)
     cluster_name = client.status()["network_id"]

@@ -80,13 +80,18 @@ def leaving_if_revoked(local: LocalState, view: View) -> LocalState:
 
 
 def operators(view: View) -> frozenset[PeerId]:
-    """Return the `kairos bridge` peers that may receive the kubeconfig.
+    """Return the peers that may receive the kubeconfig, apart from the masters.
 
-    If the network has an operator key, a signed order must name them.
+    If the network has an operator key, a signed order must name them. Otherwise they are the bridges, and the nodes
+    that ask for it: their token would let them start a bridge.
     """
     if view.mandate is not None:
         return view.mandate.operators
-    return frozenset(peer for peer, node in view.nodes.items() if node.kind == "operator")
+    return frozenset(
+        peer
+        for peer, node in view.nodes.items()
+        if node.kind == "operator" or (node.wants_kubeconfig and peer in view.alive)
+    )
 
 
 def may_set(view: View, masters: set[PeerId], setter: PeerId, peer: PeerId, role: Role) -> bool:
