@@ -63,7 +63,7 @@ def ask(endpoint, method, path):
 def start(stack, directory, name, p2p, api):
     """Start a bridge without discovery or networks, with only the job `space`, and return the endpoint of its API."""
     plugins = {"discovery": [], "networks": [], "jobs": ["space"], **p2p.pop("plugins", {})}
-    p2p = {"network_token": TOKEN, "role": "none", "plugins": plugins, **p2p}
+    p2p = {"network_token": TOKEN, "role": "none", "dns": False, "plugins": plugins, **p2p}
     (directory / f"{name}.yaml").write_text("#cloud-config\n" + json.dumps({"hostname": name, "p2p": p2p}))
     argv = [sys.executable, "-m", "kairos_app.cli", "bridge", "-c", f"{name}.yaml", "--run-dir", str(directory / name)]
     argv += ["--api", api]

@@ -19,7 +19,7 @@ from kairos_testing.ports import free_port
 pytestmark = pytest.mark.integration
 
 TOKEN = format_token(new_token(lambda alphabet: alphabet[2]))
-ALONE = f"p2p: {{network_token: {TOKEN}, role: none, vpn: {{create: false}}, plugins: {{discovery: []}}}}\n"
+ALONE = f"p2p: {{network_token: {TOKEN}, role: none, dns: false, vpn: {{create: false}}, plugins: {{discovery: []}}}}\n"
 
 
 @pytest.fixture

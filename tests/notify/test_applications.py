@@ -26,6 +26,8 @@ async def create(story, *items):
 
 async def serve(story, *hosts):
     """Create an application with a ready pod, and return its ingress controller."""
+    story.world.laptop.machine.path("/run/public.yaml").write_text("p2p: {apps: {private: false}}")
+    await story.kairos("apply", "/run/public.yaml", "--yes")
     node = story.hosts[-1]
     controller = await Webhook.start(node.machine, 80)
     ingress = ingress_object("shop", "") | {"status": {"loadBalancer": {"ingress": [{"ip": str(node.machine.ipv4)}]}}}

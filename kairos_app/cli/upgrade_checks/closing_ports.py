@@ -7,13 +7,11 @@ from ipaddress import ip_address, ip_network
 
 from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode, some_of
 from kairos_app.doctor.native_routing import examine_native_routing
-from kairos_core.agent.plan_preview import closed_ports_of, inbound_of_roles, possible_roles
 from kairos_core.host.lan_addresses import default_interface, lan_addresses
 from kairos_core.host.netlink import all_routes, interface_addresses
-from kairos_core.model import Role
 from kairos_core.registry.builtin_names import added_api_names, has_default_firewall, wants_firewall
 from kairos_sdk.firewall.internet import is_public_address
-from kairos_sdk.firewall.port_filter import MARKER, with_interfaces
+from kairos_sdk.firewall.port_filter import MARKER
 from kairos_sdk.firewall.rules import PortFilter
 from kairos_sdk.host.listening_ports import Connection, tcp_connections
 from kairos_sdk.host.nftables import find_nft
@@ -25,9 +23,7 @@ def outside_clients(node: UpgradedNode) -> Iterator[Interruption]:
         return
     if (node.state / MARKER).exists() or find_nft() is None:
         return
-    roles = possible_roles(node.config, node.plugins) or (Role.MASTER, Role.WORKER)
-    closed = closed_ports_of(node.config, node.plugins, inbound_of_roles(node.config, node.plugins, roles))
-    ports = with_interfaces(PortFilter.of(closed))
+    ports = node.port_filter()
     if not ports.is_effective:
         return
     own = [str(each.own.ip) for each in interface_addresses()]

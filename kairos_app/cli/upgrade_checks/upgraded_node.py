@@ -8,10 +8,14 @@ from pathlib import Path
 from typing import Protocol, runtime_checkable
 
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
+from kairos_core.agent.plan_preview import closed_ports_of, inbound_of_roles, possible_roles
 from kairos_core.agent.state_files import DEFAULT_STATE
 from kairos_core.config import Config
 from kairos_core.interfaces import Engine
+from kairos_core.model import Role
 from kairos_core.registry.registry import PluginRegistry
+from kairos_sdk.firewall.port_filter import with_interfaces
+from kairos_sdk.firewall.rules import PortFilter
 from kairos_sdk.text import clean
 
 MAX_NAMED = 3
@@ -32,6 +36,12 @@ class UpgradedNode:
     engine: Engine
     state: Path = DEFAULT_STATE
     api: str = DEFAULT_ENDPOINTS[0]
+
+    def port_filter(self) -> PortFilter:
+        """Return the ports and the networks of Kubernetes, for every role that this node may have."""
+        roles = possible_roles(self.config, self.plugins) or (Role.MASTER, Role.WORKER)
+        inbound = inbound_of_roles(self.config, self.plugins, roles)
+        return with_interfaces(PortFilter.of(closed_ports_of(self.config, self.plugins, inbound)))
 
 
 @dataclass(frozen=True, slots=True)

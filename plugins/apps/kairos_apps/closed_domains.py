@@ -17,7 +17,7 @@ MAX_DOMAINS = 50
 """Domains that are resolved. One is enough for the finding."""
 
 _OPEN = Remedy(
-    "to open the applications to the internet, put this line into a file: p2p: {apps: {private: false}}. Then run: ",
+    "put this line into a file: p2p: {apps: {private: false}}. Then open all applications to the internet: ",
     Command("kairos apply FILE"),
 )
 
@@ -67,6 +67,6 @@ async def resolve(name: str) -> list[str]:
 
 
 def _problem(domains: list[str]) -> Problem:
-    more = f" and {len(domains) - 1} more" if len(domains) > 1 else ""
+    more = " and other hosts" if len(domains) > 1 else ""
     message = f"the internet cannot reach {domains[0]}{more}: applications answer only in the LAN and the VPN"
     return Problem(message, _OPEN, code="public-domain-closed", is_wrong=True)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from ipaddress import IPv4Network, IPv6Network, ip_address
+from pathlib import Path
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode, some_of
@@ -16,11 +18,19 @@ from kairos_core.config import Config
 from kairos_core.errors import ControlError, EngineError
 from kairos_core.host.lan_addresses import lan_addresses
 from kairos_core.interfaces import Engine
-from kairos_sdk.firewall.internet import is_public_domain, public_addresses
+from kairos_sdk.firewall.internet import is_public_address, is_public_domain, public_addresses
+from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 
 _TRAEFIK_HOST = re.compile(r"Host\(`([^`]+)`")
+
+_CONNECTIONS = Path("/proc/net/nf_conntrack")
+"""The connections of the last minutes, with their translations. A kernel without NF_CONNTRACK_PROCFS lacks the file."""
+
+_ANSWERED = re.compile(r"src=(\S+) dst=\S+ sport=\d+ dport=(\d+) .*?src=(\S+) .*\[ASSURED\]")
+
+_NODE_PORTS = range(30000, 32768)
 
 
 def public_applications(node: UpgradedNode) -> Iterator[Interruption]:
@@ -32,6 +42,8 @@ def public_applications(node: UpgradedNode) -> Iterator[Interruption]:
     is_public = any(":" not in each for each in public_addresses(lan_addresses()))  # homes have public IPv6 too
     names = [*_reported_by_agent(node.api, is_public=is_public)]
     names += asyncio.run(_found_in_kubernetes(node.engine, is_public=is_public))
+    if not is_public:
+        names += forwarded_ports(read_or_empty(_CONNECTIONS), node.port_filter().networks)
     if names:
         yield Interruption(f"close {some_of(names)} to the internet", "p2p.apps.private", False)
 
@@ -62,7 +74,7 @@ async def _found_in_kubernetes(engine: Engine, *, is_public: bool) -> list[str]:
     if kubeconfig is None:
         return []
     client = KubernetesClient(kubeconfig.get_secret_value(), "kairos")
-    names = []
+    names: list[str] = []
     with suppress(EngineError):  # only Traefik has this kind
         names += _hosts_of_traefik(await client.list("traefik.io/v1alpha1/IngressRoute"))
     if is_public:
@@ -70,6 +82,17 @@ async def _found_in_kubernetes(engine: Engine, *, is_public: bool) -> list[str]:
             names += _ingresses_for_any_host(await client.list(KIND))
             names += _host_ports(await client.list("Pod", "!svccontroller.k3s.cattle.io/svcname"))
     return names
+
+
+def forwarded_ports(connections: str, pods: Sequence[IPv4Network | IPv6Network]) -> Iterator[str]:
+    """Yield the ports at which pods have answered the internet. Behind NAT, someone has forwarded those on purpose.
+
+    A node port usually belongs to a NodePort Service, which stays open.
+    """
+    for client, port, server in _ANSWERED.findall(connections):
+        is_pod = any(ip_address(server) in network for network in pods)
+        if is_pod and is_public_address(client) and int(port) not in _NODE_PORTS:
+            yield f"port {port}"
 
 
 def _hosts_of_traefik(ingress_routes: Iterable[Object]) -> Iterator[str]:

@@ -23,8 +23,12 @@ async def test_a_public_domain_is_a_problem_unless_it_resolves_only_to_private_a
     await changes.get()
     [problem] = domains.problems
     assert problem.is_wrong
-    assert "blog.example.org and 1 more" in problem.message
+    assert "blog.example.org and other hosts" in problem.message
     assert "p2p: {apps: {private: false}}" in problem.remedy
+
+    domains.check(["new.example.org", "*.home.example.org"])
+    await changes.get()
+    assert "reach new.example.org:" in domains.problems[0].message
 
     domains.check(["shop.kairos", "*.home.example.org"])
     await changes.get()
