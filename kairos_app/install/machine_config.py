@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.errors import ServiceError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents, read_text_file
 from kairos_core.system import IS_LINUX
+from kairos_core.yaml.loader import read_document
 from kairos_sdk.host.kairos_os import is_kairos_os
 
 _HEADERS = frozenset(("#cloud-config", "#kairos-config", "#node-config"))
@@ -30,12 +31,21 @@ def edited_documents() -> list[tuple[str, str]]:
     return documents or agent_documents()
 
 
-def header_warnings(documents: Iterable[tuple[str, str]]) -> list[str]:
-    """On the Kairos OS, return a warning for each file that the OS skips."""
+def header_errors(documents: Iterable[tuple[str, str]], blocks: Collection[str]) -> list[str]:
+    """On the Kairos OS, return an error for each file that has one of these blocks, but that the OS skips.
+
+    An agent that was installed without the OS' provider reads the files itself, and needs no header.
+    """
     if not is_kairos_os():
         return []
-    advice = "the Kairos OS ignores this file. Add the first line #cloud-config"
-    return [f"{name}: {advice}" for name, text in documents if _is_in_default_place(name) and not _has_header(text)]
+    read_directly = {Path(name) for name, _ in _service_documents()}
+    errors = []
+    for name, text in documents:
+        if _is_in_default_place(name) and not _has_header(text) and Path(name).absolute() not in read_directly:
+            keys = read_document(name, text).root.children
+            if any(key.partition(".")[0] in blocks for key in keys):
+                errors.append(f"{name}: the Kairos OS ignores this file. Add the first line #cloud-config")
+    return errors
 
 
 def _is_in_default_place(name: str) -> bool:

@@ -19,7 +19,6 @@ from kairos_core.cluster.election.rounds import Rules
 from kairos_core.config import Config
 from kairos_core.config.hostname import plain_hostname, render_hostname
 from kairos_core.config.sections import P2P, KubeVip
-from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Token, parse_token
 from kairos_core.errors import ConfigError, KairosError, PluginError
@@ -100,10 +99,9 @@ def make_parts(config: Config, plugins: PluginRegistry, ledger_directory: Path, 
     )
     names |= optional.created
     parts.chosen = {each.value: chosen for each, chosen in names.items()}
-    unused = _unused_engines(config, plugins, names[Kind.ENGINE]) if kind == "node" else []
     offers = [offer for of, chosen in names.items() for offer in plugins.select(of, chosen)]
     lacking = _lacking_features(config, plugins, offers, kind)
-    parts.warnings = [*config.warnings, *lacking, *_warnings(config, plugins, parts, kind), *unused, *optional.skipped]
+    parts.warnings = [*config.warnings, *lacking, *_warnings(config, plugins, parts, kind), *optional.skipped]
     return parts
 
 
@@ -228,22 +226,6 @@ def make_engine(config: Config | None, plugins: PluginRegistry) -> Engine | None
     settings = config.settings if config is not None else None
     engine: Engine | None = offer.create(settings) if offer else None
     return engine
-
-
-def _unused_engines(config: Config, plugins: PluginRegistry, names: Sequence[str]) -> list[str]:
-    """Return a warning for each third-party engine that is enabled but not used.
-
-    `parse_config` does the same for the built-in engines.
-    """
-    offers = plugins.offers(Kind.ENGINE)
-    used = {section for name in names if name in offers for section in offers[name].sections}
-    return [
-        f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {offer.name}"
-        for offer in offers.values()
-        if offer.name not in (*names, *ENGINE_BLOCKS)
-        for section in offer.sections
-        if section not in used and getattr(config.settings.get(section), "enabled", None) is True
-    ]
 
 
 def _names(config: Config, plugins: PluginRegistry, kind: str) -> dict[Kind, tuple[str, ...]]:

@@ -1,4 +1,4 @@
-"""Handles EdgeVPN's environment variables in `p2p.vpn.env`: applies the DHT switch, and warns about unused ones.
+"""Handles EdgeVPN's environment variables in `p2p.vpn.env`: applies the DHT switch, and reports unused ones.
 
 Source of the names: mudler/edgevpn, cmd/main.go and cmd/util.go.
 """
@@ -36,33 +36,38 @@ _EQUIVALENTS = {
 
 
 def apply_edgevpn_env(tree: Migration) -> None:
-    """Turn the DHT off if `EDGEVPNDHT` is false, and add a warning for each variable that has no effect."""
+    """Turn the DHT off if `EDGEVPNDHT` is false, and report each variable that has no effect."""
     env = tree.root.at(("p2p", "vpn", "env"))
     for name, node in (env.children if env is not None else {}).items():
-        if problem := _apply_dht(tree, node) if name == _DHT else _advice_if_unused(name):
-            tree.warnings.append(f"{node.mark}: p2p.vpn.env.{show_key(name)} has no effect{problem}")
+        unused = f"{node.mark}: p2p.vpn.env.{show_key(name)} has no effect"
+        if name == _DHT:
+            _apply_dht(tree, node, unused)
+        elif name in _EQUIVALENTS:
+            tree.warnings.append(f"{unused}. Use {_EQUIVALENTS[name]} instead.")
+        elif name in _USED:
+            continue
+        elif meant := _meant_by(name):
+            tree.mistakes.append(f"{unused}; did you mean {meant}?")
+        else:
+            tree.warnings.append(f"{unused}. Remove it.")
 
 
-def _apply_dht(tree: Migration, node: YamlNode) -> str:
-    """Turn the DHT off if `EDGEVPNDHT` is false. If the variable has no effect, return the reason."""
+def _apply_dht(tree: Migration, node: YamlNode, unused: str) -> None:
+    """Turn the DHT off if `EDGEVPNDHT` is false. `unused` begins the message if the variable has no effect."""
     value = (node.text or "").strip().lower()
     setting = tree.root.at(_DISABLE_DHT)
     if value in _FALSE or node.value is False:
         tree.root = with_node(tree.root, _DISABLE_DHT, replace(node, value=True, text="true"))
-    elif value not in _TRUE and node.value is not True:
-        return ': expected "true" or "false". To turn the DHT off, set p2p.disable_dht: true.'
-    elif setting is not None and setting.value is True:
-        return ", because p2p.disable_dht is true. Remove one of them."
-    return ""
+    elif value and value not in _TRUE and node.value is not True:
+        tree.mistakes.append(f'{unused}: expected "true" or "false". To turn the DHT off, set p2p.disable_dht: true.')
+    elif value and setting is not None and setting.value is True:
+        tree.warnings.append(f"{unused}, because p2p.disable_dht is true. Remove one of them.")
 
 
-def _advice_if_unused(name: str) -> str:
-    if name in _USED:
+def _meant_by(name: str) -> str:
+    """Return the variable with an effect of which `name` is a misspelling, or ""."""
+    word = name.upper().removeprefix("EDGEVPN")
+    meant = nearest(word, [each.removeprefix("EDGEVPN") for each in _USED])
+    if meant is None or abs(len(meant) - len(word)) > 1:
         return ""
-    if name in _EQUIVALENTS:
-        return f". Use {_EQUIVALENTS[name]} instead."
-    meant = nearest(name.upper().removeprefix("EDGEVPN"), [each.removeprefix("EDGEVPN") for each in _USED])
-    if meant is None or abs(len(meant) - len(name.upper().removeprefix("EDGEVPN"))) > 1:
-        return ". Remove it."
-    suggestion = meant if meant in _USED else _DHT
-    return f"; did you mean {suggestion}?"
+    return meant if meant in _USED else _DHT

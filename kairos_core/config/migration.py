@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from kairos_core.config.error_messages import Problem, dotted
@@ -20,11 +20,15 @@ ENABLED = (("k3s",), ("k3s-agent",), ("k0s",), ("k0s-worker",))
 
 
 class Migration:
-    """A configuration tree (`root`) that is being migrated, with the warnings and errors found so far."""
+    """A configuration tree (`root`) that is being migrated, with the warnings and errors found so far.
+
+    `mistakes` name the settings that are not obeyed, for `Config.mistakes`.
+    """
 
     def __init__(self, root: YamlNode) -> None:
         self.root = root
         self.warnings: list[str] = []
+        self.mistakes: list[str] = []
         self.problems: list[Problem] = []
 
     def move(self, old: Path, new: Path) -> YamlNode | None:
@@ -120,19 +124,23 @@ def _repaired(tree: Migration, item: YamlNode, name: str) -> YamlNode:
     return item if text == item.value else replace(item, value=text, text=text)
 
 
-def repair_warnings(root: YamlNode, blocks: Sequence[str]) -> Iterator[str]:
-    """Yield a warning for each value in the Kairos blocks that the YAML reader has not read as it is written."""
+def report_changed_values(tree: Migration, blocks: Sequence[str]) -> None:
+    """Report each value in the Kairos blocks that the YAML reader has not read as it is written.
+
+    A repaired value causes a warning. One that has lost its first word, or is lost as a whole, is a mistake.
+    """
     for block in blocks:
-        node = root.at((block,))
+        node = tree.root.at((block,))
         if node is not None:
-            yield from _remarks(node, (block,))
+            _report_remarks(tree, node, (block,))
 
 
-def _remarks(node: YamlNode, path: tuple[str | int, ...]) -> Iterator[str]:
-    if node.remark:
-        advice = "Put the value in single quotes." if node.remark in (READ_AS_TAG, READ_AS_ANCHOR) else FIX_ADVICE
-        yield f"{node.mark}: {dotted(path)}: {node.remark}. {advice}"
+def _report_remarks(tree: Migration, node: YamlNode, path: tuple[str | int, ...]) -> None:
+    if node.remark in (READ_AS_TAG, READ_AS_ANCHOR):
+        tree.mistakes.append(f"{node.mark}: {dotted(path)}: {node.remark}. Put the value in single quotes.")
+    elif node.remark:
+        tree.warnings.append(f"{node.mark}: {dotted(path)}: {node.remark}. {FIX_ADVICE}")
     for key, child in node.children.items():
-        yield from _remarks(child, (*path, key))
+        _report_remarks(tree, child, (*path, key))
     for number, item in enumerate(node.value if isinstance(node.value, list) else ()):
-        yield from _remarks(item, (*path, number))
+        _report_remarks(tree, item, (*path, number))

@@ -25,7 +25,7 @@ from kairos_core.config.migration import (
     nest_misplaced_keys,
     nest_unindented_keys,
     repair_arguments,
-    repair_warnings,
+    report_changed_values,
     unify_enable_keys,
 )
 from kairos_core.config.misplaced_keys import OTHER_TOOLS, Places, ignored_keys
@@ -83,7 +83,7 @@ def parse_config(
     settings, refused = _settings(tree.root, sections)
     raise_any([*problems, *found, *refused])
     assert config is not None
-    mistakes = tuple(map(printable, _mistakes(config, settings, tree.root, sections)))
+    mistakes = tuple(map(printable, (*tree.mistakes, *_mistakes(config, settings, tree.root, sections))))
     warnings = (*map(printable, (*tree.warnings, *config_warnings(config, tree.root))), *mistakes)
     ours = {field.name: getattr(config, field.name) for field in dataclasses.fields(config)}
     return Config(**ours, settings=settings, warnings=warnings, unchecked=tuple(unchecked), mistakes=mistakes)
@@ -105,7 +105,7 @@ def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migra
     """Read and merge configuration files, and rewrite deprecated settings. Raises ConfigError for invalid YAML."""
     tree = _read(documents, sections)
     blocks = blocks_of(sections)
-    tree.warnings += repair_warnings(tree.root, (*blocks, *LEGACY_BLOCKS))
+    report_changed_values(tree, (*blocks, *LEGACY_BLOCKS))
     known = {block: known_keys((block,), sections) for block in blocks}
     nest_unindented_keys(tree, known, OTHER_TOOLS)
     modernise(tree)
@@ -118,16 +118,22 @@ def rewritten(documents: Sequence[tuple[str, str]], sections: Sections) -> Migra
 
 
 def _drop_p2p_without_token(tree: Migration) -> None:
-    """If Kubernetes is enabled and the `p2p` block has no token, drop the block, so that Kubernetes runs standalone."""
+    """If Kubernetes is enabled and the `p2p` block has no token, drop the block, so that Kubernetes runs standalone.
+
+    An empty token asks for that, as in upstream Kairos. An absent one was forgotten, or its key is misspelt.
+    """
     block = tree.root.at(("p2p",))
     if block is None or not isinstance(block.value, dict) or not wants_kubernetes(tree.root):
         return
     token = block.children.get("network_token")
-    if token is None or token.value in (None, ""):
-        tree.root = without_node(tree.root, ("p2p",))
-        tree.warnings.append(
-            f"{block.mark}: p2p has no network_token, so it has no effect: Kubernetes runs on this machine alone."
-        )
+    if token is not None and token.value not in (None, ""):
+        return
+    tree.root = without_node(tree.root, ("p2p",))
+    message = f"{block.mark}: p2p has no network_token, so it has no effect: Kubernetes runs on this machine alone."
+    if not block.children or (token is not None and token.value == ""):
+        tree.warnings.append(message)
+    else:
+        tree.mistakes.append(f"{message} Set p2p.network_token, or remove the block.")
 
 
 def _read(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration:

@@ -8,9 +8,12 @@ from dataclasses import replace
 from kairos_core.config import Config
 from kairos_core.config.key_paths import Sections
 from kairos_core.config.parse import UnknownKey, parse_config, rewritten
+from kairos_core.config.warnings import ENGINE_BLOCKS
 from kairos_core.errors import ConfigError, PluginError
 from kairos_core.registry.failures import FailedPlugin
+from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry, load_plugins
+from kairos_core.registry.selection import selected_names
 
 Documents = Sequence[tuple[str, str]]
 
@@ -21,6 +24,40 @@ def parse_with_plugins(documents: Documents, plugins: PluginRegistry, *, allow_m
     With `allow_missing`, so do the settings of plugins that are not installed. A misspelt key is always an error.
     If a plugin's model crashes, its value in `Config.settings` is a PluginError. Raises ConfigError.
     """
+    config = _parse(documents, plugins, allow_missing=allow_missing)
+    enabled = plugins.without_disabled(config)
+    mistakes = (*enabled.mistakes, *_unused_engines(config, enabled))
+    return replace(config, warnings=(*config.warnings, *mistakes), mistakes=(*config.mistakes, *mistakes))
+
+
+def _unused_engines(config: Config, plugins: PluginRegistry) -> list[str]:
+    """Return a sentence for each third party's engine that is enabled, but not used. `parse_config` knows ours."""
+    offers = plugins.offers(Kind.ENGINE)
+    enabled = {
+        section: offer.name
+        for offer in offers.values()
+        for section in offer.sections
+        if getattr(config.settings.get(section), "enabled", None) is True
+    }
+    engines = sorted(set(enabled.values()))
+    if all(engine in ENGINE_BLOCKS for engine in engines):
+        return []
+    if config.p2p is None:
+        several = f"{' and '.join(engines)} are enabled, but a machine runs only one of them. Disable the others."
+        return [several] if len(engines) > 1 else []
+    try:
+        names = selected_names(Kind.ENGINE, config, config.p2p, plugins)
+    except PluginError:  # the agent reports that itself
+        return []
+    used = {section for name in names for section in offers[name].sections}
+    return [
+        f"{section}.enabled is true, but the engine is {', '.join(names)}. Set p2p.plugins.engine: {engine}"
+        for section, engine in enabled.items()
+        if section not in used and engine not in ENGINE_BLOCKS
+    ]
+
+
+def _parse(documents: Documents, plugins: PluginRegistry, *, allow_missing: bool) -> Config:
     sections = _sections(documents, plugins)
     crashed: dict[str, PluginError] = {}
 

@@ -8,7 +8,7 @@ from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING
 
 from kairos_core.errors import PluginError
-from kairos_core.registry.builtin_names import is_own
+from kairos_core.registry.builtin_names import OWN_PLUGINS, is_own
 from kairos_core.registry.failures import FailedPlugin
 from kairos_core.registry.loader import ESSENTIAL, GROUP, Loader, Record, origin, plain
 from kairos_core.registry.providers import FOR_COMMANDS, Kind, Model, Provider, joined_model
@@ -49,6 +49,7 @@ class PluginRegistry:
         self.failures = tuple(failures)
         self.records = tuple(self._with_conflict(record) for record in records)
         self.warnings = tuple(warnings)
+        self.mistakes: tuple[str, ...] = ()
         self.turned_off: tuple[Provider, ...] = ()
         self._disabled: tuple[str, ...] = ()
 
@@ -133,7 +134,7 @@ class PluginRegistry:
     def without_disabled(self, config: Config | None) -> PluginRegistry:
         """Load the plugins again, without what `p2p.plugins.disabled` names. A plugin with an essential job stays.
 
-        The result has a warning for each name that turns nothing off.
+        Its `mistakes` have each name that is misspelt or cannot be turned off, and its `warnings` each absent one.
         """
         if config is None or config.p2p is None or config.p2p.plugins.disabled in ((), self._disabled):
             return self
@@ -145,24 +146,32 @@ class PluginRegistry:
         rest._disabled = disabled
         rest.turned_off = tuple(offers[0] for key, offers in self._offers.items() if key not in rest._offers)
         # `rest` cannot tell: it has not imported the disabled plugins, whose providers may be named too.
-        rest.warnings = tuple(filter(None, (self._why_ineffective(name, rest) for name in disabled)))
+        mistakes = {name: self._why_ineffective(name, rest) for name in disabled}
+        absent = (name for name in disabled if not mistakes[name] and not self._named(name))
+        rest.mistakes = tuple(filter(None, mistakes.values()))
+        rest.warnings = tuple(_not_installed(name, self.records) for name in absent)
         return rest
 
-    def _why_ineffective(self, name: str, rest: PluginRegistry) -> str:
-        """Return a warning if a name in `p2p.plugins.disabled` turns nothing off; otherwise ""."""
+    def _named(self, name: str) -> list[Record]:
+        """Return the records that a name in `p2p.plugins.disabled` stands for."""
         named = [each for each in self.records if plain(name) in (plain(each.plugin), plain(each.distribution))]
-        named = named or [each for each in self.records if plain(name) == plain(each.name)]
+        return named or [each for each in self.records if plain(name) == plain(each.name)]
+
+    def _why_ineffective(self, name: str, rest: PluginRegistry) -> str:
+        """Return a sentence if a name in `p2p.plugins.disabled` is misspelt, or cannot be turned off; otherwise ""."""
+        named = self._named(name)
         if not named:
-            return _not_installed(name, self.records)
+            meant = _meant_by(name, self.records)
+            return meant and f"p2p.plugins.disabled names {name!r}, which is not installed; did you mean {meant}?"
         of_agent = [each for each in named if each.kind not in FOR_COMMANDS]
         if not of_agent:
             return (
                 f"p2p.plugins.disabled names {name!r}, which is a command or has only commands. Commands do not read "
-                "this setting, so it has no effect"
+                "this setting, so it has no effect. Remove the name."
             )
         kept = {(each.plugin, each.kind, each.name) for each in rest.records if each.reason == ESSENTIAL}
         if all((each.plugin, each.kind, each.name) in kept for each in of_agent):
-            return f"p2p.plugins.disabled names {name!r}, which is essential, so it stays on"
+            return f"p2p.plugins.disabled names {name!r}, which is essential, so it stays on. Remove the name."
         return ""
 
     def _with_conflict(self, record: Record) -> Record:
@@ -219,6 +228,20 @@ def _not_installed(name: str, records: Sequence[Record]) -> str:
     near = get_close_matches(name, known, n=1, cutoff=0.7)
     advice = f"; did you mean {near[0]}?" if near else ". To see the names, run: kairos plugins list"
     return f"p2p.plugins.disabled names {name!r}, which is not installed{advice}"
+
+
+def _meant_by(name: str, records: Sequence[Record]) -> str:
+    """Return the installed name of which `name` is a misspelling, or "". Other machines may have further plugins."""
+    from difflib import get_close_matches  # noqa: PLC0415 - only a mistake needs it
+
+    word = plain(name).removeprefix("kairos-")
+    if word in map(plain, OWN_PLUGINS):
+        return ""
+    names = sorted({each for record in records for each in (record.name, record.plugin, record.distribution)})
+    known = {plain(each).removeprefix("kairos-"): each for each in names}
+    swapped = [each for each in known if sorted(each) == sorted(word)]  # a short name, such as "dth", is not close
+    similar = swapped or get_close_matches(word, known, n=1, cutoff=0.8)
+    return known[similar[0]] if similar else ""
 
 
 def load_engine(name: str) -> Engine:

@@ -165,7 +165,7 @@ def test_a_key_with_dots_in_an_engines_own_configuration_is_reported(text, form)
 
 @pytest.mark.parametrize("value", ["!hunter2", "&hunter2", "!!hunter2", "!hunter2 more", "!"])
 def test_a_secret_that_yaml_takes_for_syntax_is_reported_without_quoting_it(value):
-    [warning] = read(f"k3s:\n  env:\n    PASSWORD: {value}\n").warnings
+    [warning] = read(f"k3s:\n  env:\n    PASSWORD: {value}\n").mistakes
     assert warning.startswith("a.yaml, line 5: k3s.env.PASSWORD: a word that starts with ")
     assert warning.endswith("Put the value in single quotes.")
     assert "hunter2" not in warning

@@ -66,3 +66,31 @@ def test_a_disabled_config_section_of_another_engine_gives_no_warning(token):
 def test_enabling_both_k3s_and_k0s_without_p2p_settings_gives_a_warning():
     config = parse_config([("a.yaml", "k3s: {enabled: true}\nk0s: {enabled: true}")], load_plugins().sections())
     assert config.warnings == ("k3s and k0s are both enabled, but a machine runs only one of them. Disable one.",)
+
+
+@pytest.mark.parametrize("variable", ["DCHP: 'false'", "EDGEVPN_DHT: 'false'", "EDGEVPNDHT: flase"])
+def test_a_misspelt_variable_or_value_is_a_mistake(token, variable):
+    assert len(read(token, f"vpn: {{env: {{{variable}}}}}").mistakes) == 1
+
+
+@pytest.mark.parametrize("name", ["EDGEVPNMAXCONNS", "EDGEVPNMDNS", "EDGEVPNDHTINTERVAL", "DHCPLEASEDIR", "DNSADDRESS"])
+def test_a_variable_of_edgevpn_without_an_effect_is_no_mistake(token, name):
+    assert read(token, f"vpn: {{env: {{{name}: '1'}}}}").mistakes == ()
+
+
+@pytest.mark.parametrize(
+    ("p2p", "is_mistake"),
+    [
+        ("{network_tokn: hush-hush}", True),
+        ("{network_token: }", True),
+        ("{apps: {private: true}}", True),
+        ("{network_token: '', disable_dht: true}", False),
+        ("{}", False),
+    ],
+)
+def test_a_forgotten_token_does_not_silently_give_a_standalone_server(p2p, is_mistake):
+    config = parse_config([("a.yaml", f"p2p: {p2p}\nk3s: {{enabled: true}}")], load_plugins().sections())
+    [warning] = config.warnings
+    assert "p2p has no network_token" in warning
+    assert "hush" not in warning
+    assert bool(config.mistakes) is is_mistake

@@ -33,7 +33,7 @@ def codes(text: str, state: Path) -> set[str]:
         ("k3s: {install: {source: DIR/empty}}", {"k3s-source-empty"}),
         ("k3s: {install: {source: DIR/empty, channel: stable}}", set()),
         ("k3s: {install: {source: DIR/absent, channel: stable}}", {"k3s-source-empty"}),
-        ("k3s: {args: [--cluster-cidr=10.42]}", {"k3s-missing", "k3s-range-invalid"}),
+        ("k3s: {args: ['--cluster-cidr=10.42.0.0/16,fd42::/56']}", {"k3s-missing", "k3s-families-differ"}),
     ],
 )
 def test_k3s_is_reported_only_if_it_cannot_start(tmp_path: Path, more: str, expected: set[str]) -> None:

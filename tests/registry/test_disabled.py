@@ -15,6 +15,7 @@ from kairos_app.doctor.plugin_settings import check_plugin_settings
 from kairos_core import PluginError, Severity
 from kairos_core.agent.agent import Node
 from kairos_core.config import Config, parse_config
+from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import FOR_COMMANDS
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_testing.agents import Network
@@ -34,6 +35,14 @@ OTHER_NAMES = """
         register("names", Idle)
 """
 
+OTHER_ENGINE = """
+    from kairos_core import ServiceSettings, hookimpl
+
+    @hookimpl
+    def register_engine(register):
+        register("acme", lambda settings: None, settings={"acme": ServiceSettings})
+"""
+
 
 def text_without(*names: str) -> str:
     return NETWORK.cloud_config(disable_dht=False, dns=True, plugins={"disabled": list(names)})
@@ -49,7 +58,7 @@ def test_each_listed_name_turns_its_provider_off() -> None:
         _, plugins = without(name)
         named = [each for each in OF_AGENT if name in (each.name, each.plugin, each.distribution)]
         assert [each for each in named if each.name in plugins.offers(each.kind)] == [], name
-        assert plugins.warnings == ()
+        assert plugins.warnings == plugins.mistakes == ()
 
 
 def test_a_provider_name_means_all_kinds_but_not_the_rest_of_the_plugin() -> None:
@@ -95,13 +104,38 @@ def test_the_agent_says_which_features_it_loses(tmp_path: Path) -> None:
         ("firewall", "is essential"),
         ("p2p.vpn.firewall", "is essential"),
         ("mdsn", "did you mean mdns?"),
+        ("dth", "did you mean dht?"),
+        ("port-map", "did you mean portmap?"),
     ],
 )
-def test_a_name_that_turns_nothing_off_gets_a_warning(name: str, why: str) -> None:
-    _, plugins = without(name)
-    [warning] = plugins.warnings
-    assert why in warning
+def test_a_name_that_turns_nothing_off_is_a_mistake(name: str, why: str) -> None:
+    config = parse_with_plugins([("kairos.yaml", text_without(name))], INSTALLED)
+    [mistake] = config.mistakes
+    assert why in mistake
+    plugins = INSTALLED.without_disabled(config)
+    assert plugins.warnings == ()
     assert "p2p.vpn.firewall" in plugins.offers("job")
+
+
+@pytest.mark.parametrize("name", ["engine_k0s", "kairos-engine-k0s", "k0s", "kairos-job-space"])
+def test_a_plugin_that_only_other_machines_have_may_be_disabled(name: str) -> None:
+    _, plugins = without(name, installed=PluginRegistry([each for each in OF_AGENT if each.plugin != "engine_k0s"], ()))
+    [warning] = plugins.warnings
+    assert "is not installed" in warning
+    assert plugins.mistakes == ()
+
+
+def test_an_enabled_engine_of_a_third_party_that_is_not_chosen_is_a_mistake(install: Any) -> None:
+    install("acme-kube", OTHER_ENGINE)
+
+    def mistakes(**plugins: str) -> tuple[str, ...]:
+        text = NETWORK.cloud_config(plugins=plugins) + "\nacme: {enabled: true}\n"
+        return parse_with_plugins([("kairos.yaml", text)], load_plugins()).mistakes
+
+    assert mistakes() == ("acme.enabled is true, but the engine is k3s. Set p2p.plugins.engine: acme",)
+    assert mistakes(engine="acme") == ()
+    standalone = parse_with_plugins([("kairos.yaml", "k3s: {enabled: true}\nacme: {enabled: true}")], load_plugins())
+    assert standalone.mistakes[0].startswith("acme and k3s are enabled")
 
 
 def test_a_provider_may_be_named_together_with_its_plugin() -> None:

@@ -13,8 +13,9 @@ from kairos_app.cli.configuration.config_schema import config_schema
 from kairos_app.cli.options import PLACES, cluster_option, json_option
 from kairos_app.cli.output import print_json
 from kairos_app.doctor.config_check import check_config
-from kairos_app.install.machine_config import edited_documents, header_warnings
+from kairos_app.install.machine_config import edited_documents, header_errors
 from kairos_app.install.network_files import with_applied
+from kairos_core.config.key_paths import blocks_of
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.registry.registry import load_plugins
@@ -69,12 +70,13 @@ def _check(documents: Sequence[tuple[str, str]], *, allow_missing_plugins: bool)
         if refusal := upgrade_refusal(documents):
             return [refusal], []  # `kairos deploy` shows only the last lines
     problems = checked.problems
-    warnings = [*checked.warnings, *header_warnings(documents)]
+    errors = [*header_errors(documents, blocks_of(load_plugins().sections())), *problems.errors]
+    warnings = checked.warnings
     if allow_missing_plugins:
-        return problems.errors, [*warnings, *problems.missing]
+        return errors, [*warnings, *problems.missing]
     if problems.missing:
         warnings.append("if the files are meant for machines with other plugins, add --allow-missing-plugins")
-    return [*problems.errors, *problems.missing], warnings
+    return [*errors, *problems.missing], warnings
 
 
 @click.command()

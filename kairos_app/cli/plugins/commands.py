@@ -51,7 +51,7 @@ def list_plugins(paths: tuple[Path, ...], as_json: bool) -> None:
     config = with_network(_config(paths, installed), installed)
     installed = installed.without_disabled(config)
     rows, warnings = _rows(installed, config)
-    for warning in (*installed.warnings, *warnings):
+    for warning in (*installed.mistakes, *installed.warnings, *warnings):
         click.echo(f"Warning: {warning}", err=True)
     if as_json:
         print_json(rows)

@@ -82,6 +82,7 @@ CRITICAL = _words(
 REMOVED = MappingProxyType(
     {
         "cluster-secret": "use --token",
+        "no-deploy": "use --disable",
         "no-flannel": "set --flannel-backend=none in k3s.args of all masters",
     }
 )

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Annotated, Any, ClassVar
 
 from kairos_core import After, Before, Role, ServiceSettings, Settings, setting
+from kairos_engine_k3s.flag_mistakes import flag_mistakes
 from kairos_engine_k3s.registry_mistakes import Mistake, registry_mistakes
 from kairos_engine_k3s.registry_settings import Registries
 from kairos_engine_k3s.release import checked_channel, checked_mirror_url, checked_version
@@ -64,6 +65,8 @@ class ServerSettings(ServiceSettings):
     registries: Registries = setting(default_factory=Registries)
 
     def find_mistakes(self) -> Iterator[Mistake]:
+        for mistake in flag_mistakes(self.in_force.args):
+            yield ("args",), mistake
         for keys, mistake in registry_mistakes(self.registries, self.in_force.args):
             yield ("registries", *keys), mistake
 
@@ -72,3 +75,7 @@ class AgentSettings(ServiceSettings):
     """The section `k3s-agent`, for workers."""
 
     ROLE: ClassVar[Role | None] = Role.WORKER
+
+    def find_mistakes(self) -> Iterator[Mistake]:
+        for mistake in flag_mistakes(self.in_force.args):
+            yield ("args",), mistake

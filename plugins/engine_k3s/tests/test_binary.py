@@ -45,6 +45,20 @@ def test_installing_k3s_leaves_an_executable_binary_and_no_temporary_file(disk: 
     assert os.listdir(disk.path(PROGRAM).parent) == ["k3s"]
 
 
+@pytest.mark.parametrize("has_selinux", [True, False])
+def test_k3s_gets_the_label_of_its_installer_on_a_machine_with_selinux(
+    disk: Disk, monkeypatch: pytest.MonkeyPatch, has_selinux: bool
+) -> None:
+    labels = {}
+    monkeypatch.setattr(os, "setxattr", lambda path, name, value: labels.update({(os.stat(path).st_ino, name): value}))
+    if has_selinux:
+        disk.path("/sys/fs/selinux").mkdir(parents=True)
+        disk.path("/sys/fs/selinux/enforce").write_text("1")
+    installed = put_program(drafted(disk), disk)
+    expected = {(os.stat(installed).st_ino, "security.selinux"): b"system_u:object_r:container_runtime_exec_t:s0"}
+    assert labels == (expected if has_selinux else {})
+
+
 def test_replacing_the_binary_marks_the_service_for_restart(disk: Disk) -> None:
     disk.remember(service="k3s", running="a digest")
     put_program(drafted(disk), disk)

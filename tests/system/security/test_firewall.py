@@ -124,7 +124,7 @@ async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled
     install_engine(lab, flannel=True)
     *machines, neighbor = await asyncio.gather(*map(lab.add, ("node-1", "node-2", "neighbor")))
     network = Network.new(2)
-    agents = await launch(machines, network, plugins={"jobs": [], "disabled": ["firewall"]})  # no effect
+    agents = await launch(machines, network, plugins={"jobs": []})  # the firewall is essential
     seen = await until(agents, all_ready, FORMED, "a cluster")
     master, worker = agents if seen[0]["me"]["role"] == "master" else agents[::-1]
     address = seen[agents.index(master)]["me"]["address"]
