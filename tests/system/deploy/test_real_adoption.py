@@ -245,7 +245,8 @@ async def adopt(site, kubectl, servers):
     assert len(probes.requests) > 100
     assert all(probes.requests)
     assert await containers_of(kubectl) == containers
-    assert {key: after.get(key) for key in objects} == objects
+    changed = [f"{before} became {after.get(key)}" for key, before in objects.items() if after.get(key) != before]
+    assert not changed, "\n".join(changed)
     assert all(name.startswith("kairos-") for _, _, name in added)
     assert [await secrets_of(each) for each in site.machines] == secrets
 
