@@ -195,7 +195,8 @@ async def objects_of(kubectl):
     for item in (await kubectl.get(KINDS, "--all-namespaces"))["items"]:
         metadata = item.pop("metadata")
         status = item.pop("status", {})
-        lasting = {key: status.get(key) for key in ("addresses", "podIP")}
+        # As the manual says, a Node no longer lists an IPv6 address that k3s has chosen, and no pod uses.
+        lasting = status.get("podIP"), [each for each in status.get("addresses", ()) if ":" not in each["address"]]
         found[item["kind"], metadata.get("namespace"), metadata["name"]] = (metadata["uid"], item, lasting)
     return found
 
