@@ -40,7 +40,7 @@ OFF_TIME = 150.0
 """Seconds for which a machine of that cluster stays off. The clients send over 200 requests that count."""
 
 RELOAD_TIME = 150.0
-"""Seconds until CoreDNS has loaded the name of the last machine that joined. A reload needs the API server."""
+"""Seconds until CoreDNS has loaded its block for .kairos. A reload needs the API server."""
 
 CLUSTERS = ("three-masters", "one-master", "no-closing", "no-failover")
 

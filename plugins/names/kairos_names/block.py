@@ -27,5 +27,11 @@ def with_block(text: str, lines: Sequence[str]) -> str:
     return before + "".join(f"{line}{MARK}\n" for line in (*head, *lines)) + after
 
 
+def block_of(text: str) -> list[str]:
+    """Return the lines that `with_block` has put into a text."""
+    lines = (line.rstrip().removesuffix(MARK) for line in text.split("\n") if _is_marked(line))
+    return [line for line in lines if line not in (_HEAD, _ADDED_BREAK)]
+
+
 def _is_marked(line: str) -> bool:
     return line.rstrip().endswith(MARK)

@@ -13,9 +13,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import Address, ClusterObjects, EngineError
-from kairos_names.block import with_block
-from kairos_names.zone import DOMAIN, TTL, Zone
+from kairos_core import ClusterObjects, EngineError
+from kairos_names.block import block_of, with_block
+from kairos_names.server_block import Forwarding
+from kairos_names.zone import DOMAIN
 from kairos_sdk.kubernetes.mirrors import Scope, mirrored
 from kairos_sdk.kubernetes.ownership import (
     FieldConflictError,
@@ -38,28 +39,6 @@ _KEY = "kairos-names.server"
 _COREFILE = ("data", "Corefile")
 _IMPORT = re.compile(r"^[ \t]*import /etc/coredns/custom/\*\.server", re.MULTILINE)
 _ZONE = re.compile(rf"^([^#\n]*[ \t,/])?{DOMAIN}\.?(:53)?([ \t,][^#\n]*)?\{{", re.MULTILINE | re.IGNORECASE)
-
-MAX_SERVERS = 5
-"""Maximum number of servers that CoreDNS forwards to; CoreDNS rejects more than 15."""
-
-
-def server_block(zone: Zone, servers: Sequence[Address]) -> list[str]:
-    """Return a CoreDNS server block that answers known .kairos names itself, and forwards the rest to Kairos agents."""
-    # A changed ConfigMap takes minutes to reach CoreDNS, which is too slow for names that follow the live nodes.
-    fixed = {name: found for name, found in zone.names.items() if not (servers and name in zone.applications)}
-    hosts = (*Zone(fixed).host_lines(), f"ttl {TTL}", *(["fallthrough"] if servers else []))
-    forward = [f"    forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"] if servers else []
-    if forward and zone.applications:  # the last servers are workers, which are asked only if no master answers
-        forward = [f"{forward[0]} {{", "        policy sequential", "    }"]
-    return [f"{DOMAIN}:53 {{", "    hosts /dev/null {", *(f"        {line}" for line in hosts), "    }", *forward, "}"]
-
-
-def manual_remedy(servers: Sequence[Address]) -> str:
-    """Return what users must add to a Corefile of their own. It has no names, so it stays valid when they change."""
-    if not servers:
-        return "set p2p.names.port, so that the masters have a DNS server to which CoreDNS can forward"
-    forward = f"forward . {' '.join(map(str, servers[:MAX_SERVERS]))}"
-    return f"add these three lines to the Corefile in your chart or manifest: '{DOMAIN}:53 {{', '{forward}', '}}'"
 
 
 class ManagedCorefileError(EngineError):
@@ -85,16 +64,18 @@ class CoreDns:
         """True if another tool has removed a block that this agent has seen, so names have stopped resolving."""
         return self._had_block and self._conflict is not None and not self._conflict.has_block
 
-    async def update(self, kubeconfig: str, block: Sequence[str], config_map: str = _MAIN) -> None:
-        """Call `configure`, unless the block and the ConfigMaps are as at its last result. Raises EngineError."""
+    async def update(
+        self, kubeconfig: str, block: Sequence[str], config_map: str = _MAIN, forwarding: Forwarding | None = None
+    ) -> None:
+        """Call `configure`, unless its arguments and the ConfigMaps are as at its last result. Raises EngineError."""
         cluster = ClusterObjects(kubeconfig, OWNER)
         scopes = (Scope("ConfigMap", _NAMESPACE, fields=f"metadata.name={name}") for name in (config_map, _CUSTOM))
         versions = [mirrored(kubeconfig, scope, _version) for scope in scopes]
-        state = (kubeconfig, block, versions)
+        state = (kubeconfig, block, forwarding, versions)
         if None in versions or state != self._checked:
             self._checked = None
             try:
-                await configure(cluster, block, config_map, reverts=self._reverts)
+                await configure(cluster, block, config_map, forwarding=forwarding, reverts=self._reverts)
                 self._conflict = None
             except ManagedCorefileError as error:
                 self._conflict = error
@@ -109,9 +90,17 @@ def _version(config_map: Mapping[str, Any]) -> object:
 
 
 async def configure(
-    cluster: ClusterObjects, block: Sequence[str], config_map: str = _MAIN, *, reverts: Reverts | None = None
+    cluster: ClusterObjects,
+    block: Sequence[str],
+    config_map: str = _MAIN,
+    *,
+    forwarding: Forwarding | None = None,
+    reverts: Reverts | None = None,
 ) -> None:
-    """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError."""
+    """Write a server block into CoreDNS' configuration, or remove it if the block is empty. Raises EngineError.
+
+    With `forwarding`, the present block stays if it still works.
+    """
     main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in (config_map, _CUSTOM)]
     corefile = _files(main).get("Corefile", "")
     files = _files(custom)
@@ -123,6 +112,9 @@ async def configure(
     if any(_ZONE.search(text) for text in foreign):  # the administrator already configured this zone
         block = ()
     is_imported = bool(_IMPORT.search(corefile)) and _KEY in files
+    present = files[_KEY].splitlines() if is_imported else block_of(corefile)
+    if block and forwarding and forwarding.keeps(present):
+        block = present
     reverts = reverts or Reverts()
     try:
         if custom is not None and _KEY in files and not (is_imported and block):

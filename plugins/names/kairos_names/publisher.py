@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import (
@@ -21,18 +22,20 @@ from kairos_core import (
     JobHost,
     KairosError,
     Member,
+    PeerId,
     Severity,
     interface_addresses,
     netlink,
 )
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_names.applications import application_records
-from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure, manual_remedy, server_block
+from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, remove_tables
 from kairos_names.resolved import has_other_dns, routing_domain
 from kairos_names.server import DnsServer
+from kairos_names.server_block import Forwarding, manual_remedy, server_block
 from kairos_names.settings import DNS_PORT, NamesSettings
 from kairos_names.upstream import find_upstream
 from kairos_names.zone import DOMAIN, RECORDS, Zone, make_zone
@@ -41,8 +44,9 @@ from kairos_sdk.datastore.operations import finish_in_thread
 logger = logging.getLogger(__name__)
 
 TOPIC = "names"
-"""The ledger topic in which a node describes its DNS server: `{"port": 7353, "guests": true}`. `guests` means that it
-also answers on port 53, and for all domains."""
+"""The ledger topic in which a node describes its DNS server: `{"port": 7353, "forwards": true, "guests": true}`.
+`forwards` means that as a master it lets CoreDNS only forward, unlike Kairos 0.8.0. `guests` means that it also answers
+on port 53, and for all domains."""
 
 REPAIR_INTERVAL = 10.0
 """Seconds between checks of each target: cloud-init rewrites the hosts file, and k3s the Corefile. A lower value
@@ -51,6 +55,7 @@ repairs them sooner."""
 MAX_FAULTS = 3
 """Maximum number of ignored names that `kairos doctor` lists."""
 
+_DNS_SERVER = "DNS server"
 _NAMES_NOT_PUBLISHED = FindingKind("names-not-published", is_per_machine=True)
 
 
@@ -68,6 +73,7 @@ class Publisher:
         self._zone = Zone()
         self._patterns = Patterns()
         self._servers: list[Address] = []
+        self._forwarding = Forwarding()
         self._listening = AsyncExitStack()
         self._bound: tuple[Address, int] | None = None  # with the index of the interface
         self._interface = ""
@@ -80,7 +86,7 @@ class Publisher:
         """Publish the DNS names until cancelled. If Kubernetes keeps running, the names stay in the hosts file."""
         targets = (
             ("hosts file", self._write_hosts, "run one agent or bridge with p2p.dns, as root"),
-            ("DNS server", self._listen, "free the port, or set p2p.names.port"),
+            (_DNS_SERVER, self._listen, "free the port, or set p2p.names.port"),
             ("DNS port 53", self._redirect_port, "install nftables, or set p2p.names.port: 53"),
             (
                 "names in pods",
@@ -125,29 +131,35 @@ class Publisher:
             if (current := (list(members), dict(records), me.cluster, dict(signed), applications)) != sources:
                 sources = current
                 self._zone = make_zone(members, records, me.cluster, signed=signed, applications=applications)
-            self._servers = self._find_servers(members)
+            self._find_servers(members)
             self._patterns.update(host.values(PATTERNS))
             self._report_faults()
-            if (state := (self._zone, self._servers, me, host.kubeconfig is None)) != before:
+            if (state := (self._zone, self._servers, self._forwarding, me, host.kubeconfig is None)) != before:
                 before = state
                 self._notify()
 
-    def _find_servers(self, members: Sequence[Member]) -> list[Address]:
-        """Return the DNS servers for pods: those of the masters, and then of the workers if there are applications."""
+    def _find_servers(self, members: Sequence[Member]) -> None:
+        """List the DNS servers for pods: those that are online come first, and among them the masters."""
         host = self._host
-        cluster = self._host.cluster
-        network_id = host.me.cluster
-        nodes = [each for each in members if each.is_in_vpn and each.cluster == network_id and each.role]
-        if self._zone.applications and cluster:
-            nodes.sort(key=lambda each: each.peer not in cluster.masters)
-        else:
-            nodes = [each for each in nodes if each.role and each.role.is_master]
-        ports = {peer: entry.get("port") for peer, entry in host.published(TOPIC).items()}
-        return [
-            Address(str(each.address), port)
-            for each in nodes
-            if type(port := ports.get(each.peer)) is int and 0 < port < 65536
-        ]
+        me = host.me
+        masters = host.cluster.masters if host.cluster else frozenset()
+        entries = host.published(TOPIC)
+        nodes = [each for each in members if each.is_in_vpn and each.cluster == me.cluster and each.role]
+        nodes.sort(key=lambda each: (not each.alive, each.peer not in masters))
+        servers: dict[PeerId, Address] = {}
+        for node in nodes:
+            port = entries.get(node.peer, {}).get("port")
+            if type(port) is int and 0 < port < 65536:
+                servers[node.peer] = Address(str(node.address), port)
+        online = {each.peer for each in nodes if each.alive}
+        online_masters = online & masters
+        self._servers = list(servers.values())
+        self._forwarding = Forwarding(
+            online=frozenset(servers[peer] for peer in online & servers.keys()),
+            masters=frozenset(servers[peer] for peer in online_masters & servers.keys()),
+            is_starting=bool(self._settings.port) and me.is_in_vpn and me.peer not in servers,
+            has_old_master=any("forwards" not in entries.get(peer, {}) for peer in online_masters - {me.peer}),
+        )
 
     def _notify(self) -> None:
         self._changed.set()
@@ -232,7 +244,7 @@ class Publisher:
 
     def _announce(self) -> None:
         if self._host.me.role is not None:
-            entry = {"port": self._settings.port, **({"guests": True} if self._serves_guests else {})}
+            entry = {"port": self._settings.port, "forwards": True, **({"guests": True} if self._serves_guests else {})}
             self._host.publish(TOPIC, entry if self._bound else None)
 
     async def _answer(self, query: bytes, is_datagram: bool) -> bytes | None:
@@ -245,7 +257,10 @@ class Publisher:
     async def _configure_pods(self) -> None:
         if kubeconfig := self._host.kubeconfig:
             block = server_block(self._zone, self._servers)
-            await self._coredns.update(kubeconfig.get_secret_value(), block, self._config_map)
+            forwarding = self._forwarding
+            if _DNS_SERVER in self._findings:
+                forwarding = replace(forwarding, is_starting=False)
+            await self._coredns.update(kubeconfig.get_secret_value(), block, self._config_map, forwarding)
 
     def _cluster(self) -> ClusterObjects | None:
         kubeconfig = self._host.kubeconfig

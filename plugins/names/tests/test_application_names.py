@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from kairos_names.applications import application_records
-from kairos_names.coredns import server_block
 from kairos_names.upstream import find_upstream
 from kairos_names.zone import make_zone
 
@@ -54,12 +53,6 @@ def test_an_application_yields_to_machines_and_signed_records_but_not_to_other_r
     found = [zone.find(name)[0] for name in ("worker", "db", "shop", "en.wiki")]
     assert found == ["10.1.0.2", "10.1.0.9", "10.1.0.7", "10.1.0.7"]
     assert zone.applications == {"shop", "*.wiki"}
-
-
-def test_coredns_asks_the_agents_for_an_application():
-    zone = make_zone([WORKER], {}, "kairos", applications={"shop": ["10.1.0.7"]})
-    assert "shop" not in "".join(server_block(zone, [Address("10.1.0.1", 7353)]))
-    assert "shop" in "".join(server_block(zone, []))
 
 
 @pytest.mark.parametrize(("configured", "expected"), [(None, "192.0.2.1"), ("192.0.2.2",) * 2, ("0.0.0.0", None)])

@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from kairos_names.block import with_block
-from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure, manual_remedy, server_block
+from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
+from kairos_names.server_block import manual_remedy, server_block
 from kairos_names.zone import make_zone
 
 from kairos_core import Address, ClusterObjects, EngineError
@@ -31,7 +32,7 @@ def kubeconfig(tmp_path: Path) -> Iterator[str]:
 
 
 def block(address: str) -> list[str]:
-    return server_block(make_zone([], {"db": [address]}, ""), [Address("10.1.0.1", 53)])
+    return server_block(make_zone([], {"db": [address]}, ""), [])
 
 
 async def files(cluster: ClusterObjects) -> dict[str, dict[str, str]]:
