@@ -148,7 +148,7 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
         yield f"k3s:\n  args:\n    - --cluster-cidr={pods}\n"
     yield f"p2p:\n  network_token: {format_token(token)}"
     if token.kairos and token.kairos.nodes == 1:
-        yield "  minimum_nodes: 1  # start alone; remove this line on machines that you add later"
+        yield "  minimum_nodes: 1  # start alone"
     yield "  vpn:"
     yield f"    port: {NEW_CLUSTER_PORT}  # UDP; phones connect only if a machine's firewall admits it"
     yield f"    subnet: {pool}  # VPN addresses; the same on every node"

@@ -13,10 +13,12 @@ from kairos_app.kubeconfig.rewrite import rewrite_kubeconfig, server_address
 from kairos_app.load_balancer.failover import Failover, through_vpn
 from kairos_core.agent.agent import Node
 from kairos_core.cluster.generations.fencing import DISPUTED, is_disputed
+from kairos_core.cluster.generations.unused import Use
 from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role
+from kairos_core.runtime.unused_cluster import report_use
 
 
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
@@ -44,6 +46,7 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
         _require_right_to_kubeconfig(node, view, masters)
     if text is None:
         raise ControlError(_why_no_kubeconfig(node, view, order))
+    report_use(node.driver, decision.cluster_id, Use.USED)
     published = [server.endpoint for server in ranked_servers(view, decision)]
     if failover and node.kind == "operator" and any(is_at_other_site(node, each, masters) for each in published):
         view = through_vpn(node, view)

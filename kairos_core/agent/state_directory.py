@@ -348,6 +348,7 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "name": durable.name,
         "uptime": [uptime.cluster_id, uptime.seconds, uptime.created] if uptime else None,
         "verdicts": durable.verdicts,
+        "used": durable.used,
         "past": list(durable.past),
         "leaving": durable.leaving.value,
         "max_round": ballots.max_round,
@@ -389,6 +390,7 @@ def _decode(document: Mapping[str, Any]) -> DurableState:
         name=str(document.get("name", "")),
         uptime=_decode_uptime(*uptime) if (uptime := document.get("uptime")) else None,
         verdicts=decode_verdicts(document.get("verdicts", ())),
+        used=str(document.get("used", "")),
     )
 
 

@@ -50,6 +50,7 @@ class DurableState:
     name: str = ""  # that machine's name, if it is not this machine's host name
     uptime: Uptime | None = None  # of the cluster in `runs`
     verdicts: tuple[Verdict, ...] = ()  # on the clusters that have met in this network
+    used: str = ""  # on a master: its cluster, once that is known to be in use
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:

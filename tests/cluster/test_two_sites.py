@@ -6,7 +6,7 @@ import pytest
 
 from kairos_core.cluster.generations.continuation import CATCH_UP
 from kairos_testing.agents import Network, install_engine, launch
-from tests.cluster.two_sites import KEY, finding, follow_advice, form, meet, separated, until_all_in
+from tests.cluster.two_sites import KEY, finding, follow_advice, form, meet, separated, until_all_in, use
 from tests.virtual_runs import run
 
 HOUR = 3600
@@ -25,7 +25,10 @@ async def two_clusters(lab, network, lead=60, clock_error=0):
     await lab.pass_time(lead, jump=DAY / 2)
     for machine in second:
         machine.set_clock_error(clock_error)
-    return home, await form(second, network)
+    shop = await form(second, network)
+    await use(home)
+    await use(shop)
+    return home, shop
 
 
 async def check_codes(agents, expected):

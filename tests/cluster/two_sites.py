@@ -34,6 +34,11 @@ async def form(machines, network, program="kairos", **p2p):
     return Site(seen[0]["cluster_id"], sorted(agents, key=roles.get))
 
 
+async def use(site):
+    """Fetch a cluster's kubeconfig, so that it never gives way by itself."""
+    await site.agents[0].machine.run("kairos", "get-kubeconfig", "--timeout", "1m")
+
+
 async def meet(lab, agents, settle):
     await lab.heal()
 

@@ -2,6 +2,7 @@
 
 Two clusters form if two groups of machines each hold an election before they meet. Merging them would lose data, so
 nothing is deleted: a fenced cluster's nodes keep Kubernetes running, let no other node join, and report their state.
+Only a cluster that nobody has used then moves by itself (`unused`).
 
 A running cluster is fenced only by a verdict (`verdicts`), which has one of two sources:
 

@@ -22,7 +22,7 @@ from kairos_sdk.host.files import create_file, read_or_empty
 RELEASE = re.compile(r"v\d+\.\d+\.\d+(-[0-9A-Za-z.-]+)?\+k3s[0-9A-Za-z.-]*")
 """Matches a k3s version, as opposed to the name of a release channel."""
 
-START_ALONE = "# Start alone. Remove this line on machines to which you copy this file by hand."
+START_ALONE = "# Start alone."
 """The comment above `minimum_nodes: 1`."""
 
 _TOKEN = re.compile(r"""(?m)^( +)network_token: *["']?([A-Za-z0-9+/=]+)["']? *(?:#.*)?$""")
@@ -103,7 +103,7 @@ class ConfigFile:
             line = found[0].replace(found[2], token_for_nodes(found[2], nodes))
             return f"{line}\n{indent}{START_ALONE}\n{indent}minimum_nodes: 1" if nodes == 1 else line
 
-        text = re.sub(rf"(?m)^ +(?:minimum_nodes:.*|{re.escape(START_ALONE)})\n", "", self.text)
+        text = re.sub(rf"(?m)^ +(?:minimum_nodes:.*|{re.escape(START_ALONE)}.*)\n", "", self.text)
         text = re.sub(r"(?<=quorum for --nodes )\d+", str(nodes), text)
         with suppress(ConfigError):
             changed = ConfigFile.parse(self.path, _TOKEN.sub(rewrite, text))

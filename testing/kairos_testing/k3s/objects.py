@@ -49,16 +49,35 @@ _CLUSTER_WIDE = (
     "validatingadmissionpolicybindings",
 )
 _BUILT_IN = ("default", "kube-system")
-_CORE = ("configmaps", "namespaces", "nodes", "persistentvolumes", "pods", "secrets", "serviceaccounts", "services")
-_DELETED = "deletionTimestamp"
-_RBAC = "rbac.authorization.k8s.io"
+_CORE = (
+    *("configmaps", "namespaces", "nodes", "persistentvolumeclaims", "persistentvolumes"),
+    *("pods", "secrets", "serviceaccounts", "services"),
+)
+_GROUPS = {
+    "admissionregistration.k8s.io": ("validatingadmissionpolicies", "validatingadmissionpolicybindings"),
+    "apiextensions.k8s.io": ("customresourcedefinitions",),
+    "apps": ("controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"),
+    "autoscaling": ("horizontalpodautoscalers",),
+    "batch": ("cronjobs", "jobs"),
+    "discovery.k8s.io": ("endpointslices",),
+    "gateway.networking.k8s.io": ("gateways", "httproutes"),
+    "helm.cattle.io": ("helmchartconfigs", "helmcharts"),
+    "k3s.cattle.io": ("addons",),
+    "networking.k8s.io": ("ingressclasses", "ingresses"),
+    "policy": ("poddisruptionbudgets",),
+    "rbac.authorization.k8s.io": ("clusterrolebindings", "rolebindings"),
+    "storage.k8s.io": ("storageclasses",),
+}
+_RESOURCES = {"/api/v1": _CORE, **{f"/apis/{group}/v1": names for group, names in _GROUPS.items()}}
 _DISCOVERY = {
-    "/apis": {"groups": [{"name": _RBAC, "versions": [{"groupVersion": f"{_RBAC}/v1"}]}]},
+    "/apis": {"groups": [{"name": group, "versions": [{"groupVersion": f"{group}/v1"}]} for group in _GROUPS]},
     **{
         path: {"resources": [{"name": name, "verbs": ["list", "watch"]} for name in names]}
-        for path, names in (("/api/v1", _CORE), (f"/apis/{_RBAC}/v1", ("clusterrolebindings", "rolebindings")))
+        for path, names in _RESOURCES.items()
     },
 }
+_ADDONS = "/apis/k3s.cattle.io/v1/addons"
+_DELETED = "deletionTimestamp"
 _MAX_TOKEN_LIFETIME = 365 * 86400
 """Seconds, as if the API server had the flag --service-account-max-token-expiration."""
 
@@ -66,8 +85,8 @@ _MAX_TOKEN_LIFETIME = 365 * 86400
 def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> Any:
     """Answer a request for an object or a collection. Raises ErrorAnswer."""
     path, _, query = target.partition("?")
-    if path in _DISCOVERY:
-        return _DISCOVERY[path]
+    if path in _DISCOVERY or path == _ADDONS:
+        return _DISCOVERY.get(path) or _addons(store)
     match = _PATH.fullmatch(path)
     if match is None:
         raise ErrorAnswer(HTTPStatus.NOT_FOUND)
@@ -85,6 +104,11 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
         return objects.create(resource, namespace, body)
+
+
+def _addons(store: Store) -> Any:
+    items = [{"metadata": {"namespace": "kube-system", "name": name}} for name in store.addons()]
+    return {"metadata": {}, "items": items}
 
 
 def collection_of(store: Store, path: str) -> Collection:

@@ -261,6 +261,11 @@ class Store:
         with self._lock:
             return str(self._state["addons"].get(addon, {}).get("checksum", ""))
 
+    def addons(self) -> list[str]:
+        """Return the names of the AddOns."""
+        with self._lock:
+            return sorted(self._state["addons"])
+
     def objects(self) -> list[str]:
         """Return the objects that AddOns own, each as KIND/NAMESPACE/NAME."""
         with self._lock:

@@ -160,6 +160,9 @@ async def test_without_a_node_count_only_one_of_two_separate_clusters_accepts_ne
     stays, other = (seen[at]["cluster_id"] for at in (0, 3))
     assert [status["cluster_id"] for status in seen] == [stays] * 3 + [other] * 2
     assert stays != other
+    for agent, status in zip(agents, seen, strict=True):
+        if status["me"]["role"] == "master":  # an unused cluster would move by itself
+            await agent.machine.run("kairos", "get-kubeconfig", "--timeout", "1m")
     await lab.heal()
     # Neither side is looking for the other, so they meet at the next discovery announcement.
     await until(agents, lambda seen: sees(5, seen), 70, "they meet")

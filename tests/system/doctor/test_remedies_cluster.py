@@ -32,6 +32,7 @@ async def test_doctor_advice_merges_two_competing_clusters_into_one(lab: Lab) ->
     await lab.partition([one], [two])
     agents = await launch(machines, new_network(1), vpn=NO_VPN, peers=[f"{one.ipv4}:7373"])
     assert await ready(agents) == ["master", "master"]
+    await two.run("kairos", "get-kubeconfig", "--timeout", "1m")  # an unused cluster would move by itself
     await lab.heal()
     give_key(one)
     found = await advice(one, "one cluster", "kairos cluster confirm")

@@ -77,8 +77,8 @@ async def test_separately_started_sites_end_up_with_one_active_cluster(lab: Lab,
     began = time.monotonic()
     await until(agents, lambda seen: sees(4, seen), MEET, "the groups have met")
     print(f"met {time.monotonic() - began:.1f} s after the cut")
-    if minimum == 2:  # each group was large enough to elect
-        await until(agents, lambda seen: phases(seen) == ["fenced", "fenced", "ready", "ready"], STEP, "a fence")
-    else:
-        await until(agents, lambda seen: phases(seen) == ["ready"] * 4, STEP, "one cluster")
-        assert len({status["cluster_id"] for status in await statuses(agents) if status}) == 1
+
+    def is_one_cluster(seen):
+        return phases(seen) == ["ready"] * 4 and len({status["cluster_id"] for status in seen}) == 1
+
+    await until(agents, is_one_cluster, 2 * STEP, "one cluster")  # if both groups have elected, one gives way
