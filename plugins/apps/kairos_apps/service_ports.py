@@ -12,6 +12,7 @@ from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS
 from kairos_apps.port_policies import policies
 from kairos_core import ApiServerUnavailableError, EngineError, Finding, JobHost, Severity
 from kairos_core.interfaces.job import ReservedPort
+from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_core.model import Command, Remedy
 from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Query, cache_of
@@ -30,10 +31,12 @@ class Service(NamedTuple):
     """A Service that can be reached from outside the cluster.
 
     `ports` has the protocol in lower case, the port, and the node port or 0. `addresses` are its external ones.
+    `is_from_kairos` is True if a plugin has created it, as for a shared Service.
     """
 
     type: str
     has_class: bool
+    is_from_kairos: bool
     ports: tuple[tuple[str, int, int], ...]
     addresses: tuple[str, ...]
     source_ranges: tuple[IPv4Network, ...]
@@ -51,9 +54,11 @@ def read_service(item: Object) -> Service | None:
         for each in (spec.get("ports") or ())[:MAX_OPEN]
     )
     ranges = spec.get("loadBalancerSourceRanges") or ()
+    labels = item["metadata"].get("labels") or {}
     return Service(
         type=spec.get("type", ""),
         has_class="loadBalancerClass" in spec,
+        is_from_kairos=labels.get(MANAGED_BY, "").startswith("kairos-"),
         ports=ports,
         addresses=addresses[:MAX_OPEN],
         source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_OPEN] if ":" not in each),
@@ -170,7 +175,7 @@ def entry_for(services: Mapping[str, Service], *, earlier: Sequence[int] = ()) -
     """
     open_ports = set(earlier).difference(node_port for each in services.values() for _, _, node_port in each.ports)
     for service in services.values():
-        if service.type == "NodePort":
+        if service.type == "NodePort" and not service.is_from_kairos:  # only the owner opens a port to the internet
             open_ports.update(node_port for _, port, node_port in service.ports if port not in WEB_PORTS)
     return {"open": sorted(open_ports - {0})[:MAX_OPEN]}
 

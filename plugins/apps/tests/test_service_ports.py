@@ -59,6 +59,13 @@ def test_only_the_type_node_port_stays_open():
     assert entry(*SERVICES) == {"open": [31002]}
 
 
+def test_the_node_port_that_kairos_creates_for_a_shared_service_stays_private():
+    shared = service("default/db-share-3f9a0c1d", "NodePort", {5432: 31006})
+    assert entry(shared) == {"open": [31006]}
+    shared["metadata"]["labels"] = {"app.kubernetes.io/managed-by": "kairos-shares"}
+    assert entry(shared) == {"open": []}
+
+
 def test_the_largest_list_fits_into_a_ledger_entry():
     ports = {number: number for number in range(30000, 34000)}
     largest = entry(service("default/all", "NodePort", ports))
