@@ -31,7 +31,7 @@ from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.election.rounds import JOIN_ONLY
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
-from kairos_core.model import Severity
+from kairos_core.model import Finding, Severity
 from kairos_core.registry.builtin_names import RELAY_COMMAND
 from kairos_core.registry.registry import load_plugins
 from kairos_core.system import is_root
@@ -81,7 +81,7 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
         raise click.UsageError(f"unexpected argument {options[0]!r}: OPTIONS are accepted only with --relay.")
     configs = [_absolute(path, root, "--config") for path in paths]
     state = _absolute(state, root, "--state")
-    documents = _check_configuration(configs, root, api, state)
+    documents, conflicts = _check_configuration(configs, root, api, state)
     service = AgentService(
         program=_program(root),
         configs=tuple(map(str, configs)),
@@ -93,6 +93,7 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     for found in obstacles:
         _warn(as_warning(found))
     outcome = _install(init, service, root, now=now)
+    obstacles += filter(is_certain, conflicts) if _is_live(root) else ()
     if obstacles:
         _suggest_fixes(init)
         if any(map(is_certain, obstacles)):
@@ -143,14 +144,19 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
     return Path(os.path.abspath(path))
 
 
-def _check_configuration(configs: Sequence[Path], root: Path, api: str, state: Path) -> Sequence[Document]:
-    """Return the agent's files, unless they would make `kairos start` fail at every boot. Raises ConfigError."""
+def _check_configuration(
+    configs: Sequence[Path], root: Path, api: str, state: Path
+) -> tuple[Sequence[Document], list[Finding]]:
+    """Return the agent's files, and their conflicts with the system, of which this warns.
+
+    Raises ConfigError if the files would make `kairos start` fail at every boot.
+    """
     Listening(Path(), api or None)
     places = [root / path.relative_to("/") for path in configs]
     documents = read_documents(places, [root / path.relative_to("/") for path in DEFAULT_DIRECTORIES])
     if not documents and root != HERE:
         _warn("the image has no configuration yet. The agent will keep restarting until there is one.")
-        return documents
+        return documents, []
     if not documents:
         raise ConfigError(
             f"there is no configuration in {PLACES}, so the agent would have nothing to run. Copy the cluster's file "
@@ -174,11 +180,13 @@ def _check_configuration(configs: Sequence[Path], root: Path, api: str, state: P
     if finding.verdict is Severity.WRONG:
         _warn(f"{finding.message}. To fix it: {finding.remedy}")
     services = examine_service(possible_previews(config, plugins), root)
-    for found in (*examine_image((Path(name) for name, _ in documents), root), *services):
+    of_image = list(examine_image((Path(name) for name, _ in documents), root))
+    for found in (*of_image, *services):
         _warn(f"{found.message}. To fix it: {found.remedy}")
-    for found in examine_foreign_kubernetes(config, plugins) if root == HERE else ():
+    foreign = list(examine_foreign_kubernetes(config, plugins)) if root == HERE else []
+    for found in foreign:
         _warn(f"{found.message}; {found.remedy}")
-    return documents
+    return documents, [*of_image, *foreign]
 
 
 def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:

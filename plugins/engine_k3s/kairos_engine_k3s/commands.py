@@ -16,11 +16,12 @@ from kairos_app.cli.output import print_json, printable
 from kairos_core import EngineError, Upgrader, load_engine
 from kairos_engine_k3s import release
 from kairos_engine_k3s.adoption.commands import adoption
-from kairos_engine_k3s.download import Downloader, Timeouts
+from kairos_engine_k3s.download import Downloader
 from kairos_sdk.engine.release_choice import ReleaseChooser
 from kairos_sdk.engine.release_directory import ReleaseDirectory, local_path
 from kairos_sdk.engine.release_names import channel_name
 from kairos_sdk.errors import OperationError
+from kairos_sdk.host.download import Timeouts
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.partial_download import InvalidReleaseError
 
