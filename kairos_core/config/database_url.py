@@ -13,11 +13,20 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
+DATABASE_SETTINGS = (
+    "p2p.auto.ha.external_db",
+    "k3s.env.K3S_DATASTORE_ENDPOINT",
+    "k0s.config.spec.storage.kine.dataSource",
+)
+"""The settings whose value is the URL of an external database."""
+
+DATABASE_FLAG = "--datastore-endpoint"
+"""The flag in `k3s.args` with the same meaning."""
+
 _POSTGRES = ("postgres", "postgresql")
 _ETCD = ("http", "https", "unix", "unixs")
 _OTHERS = ("nats", "jetstream", "sqlite", "litestream", "memory", "t4")
 
-_FLAG = "--datastore-endpoint"
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
 _BAD_ESCAPE = re.compile(r"%(?![0-9a-fA-F]{2})")
 _LOGIN = re.compile(r"[\w.:~!$&'()*+,;=%@-]*", re.ASCII)
@@ -36,16 +45,15 @@ _MYSQL_FORM = "has an invalid address. Write mysql://USER:PASSWORD@tcp(HOST:3306
 
 def databases_in(value_of: Callable[[str], Any]) -> dict[str, str]:
     """Return the URLs of external databases in a cloud-config, by setting. `value_of` looks up a dotted path."""
-    names = ("p2p.auto.ha.external_db", "k3s.env.K3S_DATASTORE_ENDPOINT", "k0s.config.spec.storage.kine.dataSource")
-    found = {name: value_of(name) for name in names}
+    found = {name: value_of(name) for name in DATABASE_SETTINGS}
     items = value_of("k3s.args")
     words: list[str] = []
     for item in items if isinstance(items, list | tuple) else ():
         with suppress(ValueError):  # the engine reports an open quote
             words += shlex.split(str(item))
     for previous, word in zip(["", *words], words, strict=False):
-        if previous == _FLAG or word.startswith(f"{_FLAG}="):
-            found[f"{_FLAG} in k3s.args"] = word.removeprefix(f"{_FLAG}=")
+        if previous == DATABASE_FLAG or word.startswith(f"{DATABASE_FLAG}="):
+            found[f"{DATABASE_FLAG} in k3s.args"] = word.removeprefix(f"{DATABASE_FLAG}=")
     return {name: url for name, url in found.items() if isinstance(url, str) and url}
 
 

@@ -25,7 +25,8 @@ def config_warnings(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     databases = databases_of(root)
     yield from (f"{name} {problem_of(url)}." for name, url in databases.items() if url == PLACEHOLDER)
     if config.p2p is not None:
-        yield from _control_plane(config.p2p, has_database=bool(databases))
+        is_left_out = root.at(("p2p", "auto", "ha", "external_db")) is not None  # a worker's file has an empty value
+        yield from _control_plane(config.p2p, has_database=bool(databases) or is_left_out)
         yield from _vpn(config.p2p, root)
         if config.p2p.dynamic_roles:
             yield "p2p.dynamic_roles has no effect: a role stays with its node until `kairos role set` changes it."

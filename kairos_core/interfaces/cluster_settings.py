@@ -96,6 +96,13 @@ class ClusterSettings(ABC):
         """
         return False
 
+    def for_new_cluster(self) -> Sequence[ClusterSetting]:
+        """Return the settings that this master adds to its `own` if it creates a cluster. This call may read files.
+
+        They come back through `inherit`. Return the same until the cluster is ready, also after it has first started.
+        """
+        return ()
+
     def is_generated(self, path: str) -> bool:
         """Return True if the engine creates or restores the file at this absolute path by itself. No I/O."""
         return False

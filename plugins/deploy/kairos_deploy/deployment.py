@@ -43,6 +43,7 @@ from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
 from kairos_deploy.supported_versions import refuse_old_kairos, refuse_old_members
 from kairos_deploy.updates import find_rejection, in_update_order, rejection_error, wait_for_restart
+from kairos_deploy.worker_file import file_for, remove_database, worker_file
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.releases import Release
@@ -84,6 +85,7 @@ class Deployment:
         self._options = options
         self._kairos = KairosSupply(options.release, options.choices.without, scratch)
         self._inventories: list[object] = []  # of the masters
+        self._files: dict[Machine, ConfigFile] = {}  # the cluster's file, as each machine gets it
         self._k3s_choices = options.choices
         self._incomplete: list[Machine] = []  # chosen once, because a status can change during the run
         self._blank: list[Machine] = []  # those of them that lack Kairos
@@ -139,7 +141,7 @@ class Deployment:
             await check_ip_versions(self._machines, config, bridge, has_cluster=has_cluster)
             config = await self._pin_k3s(config, has_cluster=has_cluster) if not is_new else config
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
-            changing = [machine for machine in self._machines if self._needs_change(machine, config)]
+            changing = await self._choose_changes(config, bridge, has_cluster=has_cluster)
             self._confirm(changing, config)
             if has_cluster and not all(map(is_installed, changing)):
                 self._inventories = await read_master_inventories(bridge)
@@ -165,6 +167,7 @@ class Deployment:
         config.mark_deployed()
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)
+        await self._remove_database_from_workers(changing, config, bridge)
         await self._masters.name_spares(bridge)
         if k3s.brought and len({*k3s.brought, *kept.files}) > 1:
             await approve_files(bridge, config.summary.network_id, k3s.brought)
@@ -198,6 +201,27 @@ class Deployment:
         await wait(await election.finish(), bridge, self._options.timeout)
         for machine in repaired:
             await self._confirm_update(machine, config, bridge)
+
+    async def _choose_changes(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> list[Machine]:
+        """Choose each machine's file, and return those that change. Until the election, any may need the database."""
+        can_inherit = has_cluster and await _can_inherit_database(config, bridge)
+        self._files = {each: file_for(each, config) if can_inherit else config for each in self._machines}
+        return [machine for machine in self._machines if self._needs_change(machine, config)]
+
+    def _has_file(self, machine: Machine, config: ConfigFile) -> bool:
+        """A worker with the complete file needs no update, because the last step of each run corrects that."""
+        return machine.facts.files.get(CONFIG) in (config.text, self._files[machine].text)
+
+    async def _remove_database_from_workers(
+        self, changed: Sequence[Machine], config: ConfigFile, bridge: Bridge
+    ) -> None:
+        if not await _can_inherit_database(config, bridge):
+            return
+        texts = {each: each.facts.files.get(CONFIG) for each in self._machines}
+        texts |= {each: self._files[each].text for each in changed}
+        workers = await remove_database([each for each in texts if texts[each] == config.text], config)
+        DeployedFiles(config.path).record({each.name: worker_file(config).text for each in workers})
+        await wait_until_ready(workers, bridge, self._options.timeout, awaits_restore=config.summary.awaits_restore)
 
     def _print_next_steps(self, bridge: Bridge) -> None:
         if any(machine.status.lacks_pod_network for machine in self._machines):
@@ -306,7 +330,7 @@ class Deployment:
     def _needs_change(self, machine: Machine, config: ConfigFile) -> bool:
         if machine in self._incomplete:
             return True
-        differs = machine.facts.files.get(CONFIG) != config.text
+        differs = not self._has_file(machine, config)
         if self._options.update:
             return differs or machine.facts.get("build") != self._kairos.build_for(machine)
         hint = "; its file differs, and --update replaces it" if differs else ""
@@ -316,10 +340,10 @@ class Deployment:
     def _confirm(self, changing: Sequence[Machine], config: ConfigFile) -> None:
         deployed = DeployedFiles(config.path)
         deployed.record(
-            {each.name: config.text for each in self._machines if each.facts.files.get(CONFIG) == config.text}
+            {each.name: each.facts.files[CONFIG] for each in self._machines if self._has_file(each, config)}
         )
-        replaced = [machine for machine in changing if self._gets_kairos(machine)]
-        confirm_replacements(replaced, config, self._kairos, deployed, yes=self._options.yes)
+        replaced = {machine: self._files[machine] for machine in changing if self._gets_kairos(machine)}
+        confirm_replacements(replaced, self._kairos, deployed, yes=self._options.yes)
 
     async def _stage(
         self, machines: Sequence[Machine], config: ConfigFile, k3s: K3sSupply, *, has_cluster: bool
@@ -335,7 +359,8 @@ class Deployment:
                 await machine.stage_without_kairos()
             if (wanted := agreed_plugins(self._inventories, "plugins")) and not is_installed(machine):
                 await machine.warn_of_missing_plugins(wanted)
-            files = {"kairos.yaml": config.text}  # the agent reads the others later, because "_" sorts after "."
+            # The agent reads the others later, because "_" sorts after ".".
+            files = {"kairos.yaml": self._files[machine].text}
             files |= self._masters.files_for(machine)
             if await k3s.stage(machine):
                 files["kairos_k3s.yaml"] = _K3S
@@ -357,11 +382,11 @@ class Deployment:
         deployed = DeployedFiles(config.path)
 
         async def commit(machine: Machine) -> None:
-            deployed.record({ANY_MACHINE: config.text})
+            deployed.record({ANY_MACHINE: self._files[machine].text})
             builds = self._kairos.staged_builds(machine)
             record_builds(machine.name, builds | deployed_builds(machine.name))  # a failure can leave either
             await machine.commit()
-            deployed.record({machine.name: config.text})
+            deployed.record({machine.name: self._files[machine].text})
             if builds:
                 record_builds(machine.name, builds)
 
@@ -399,7 +424,7 @@ class Deployment:
         """Return False if the run is only about the program. A restart of Kubernetes is then not its result."""
         if not self._options.update:
             return False
-        if any(each.facts.files.get(CONFIG) != config.text for each in self._machines):
+        if not all(self._has_file(each, config) for each in self._machines):
             return True
         return all(each.facts.get("build") == self._kairos.build_for(each) for each in self._machines)
 
@@ -416,6 +441,11 @@ class Deployment:
         return clusters.pop()
 
 
+async def _can_inherit_database(config: ConfigFile, bridge: Bridge) -> bool:
+    """Return True if the file names a database, and the masters run the plugin fleet, which passes its URL on."""
+    return worker_file(config).text != config.text and bool(await read_master_inventories(bridge))
+
+
 def _is_broken(machine: Machine) -> bool:
     return is_installed(machine) and not machine.status.is_ready
 
@@ -424,7 +454,7 @@ def _is_incomplete(machine: Machine, config: ConfigFile | None) -> bool:
     """Return True if a machine lacks Kairos, or has failed to get k3s. The master that kept its files may be lost."""
     if not is_installed(machine):
         return True
-    if config is None or machine.facts.files.get(CONFIG) != config.text:  # only --update replaces another file
-        return False
+    if config is None or machine.facts.files.get(CONFIG) not in (config.text, worker_file(config).text):
+        return False  # only --update replaces another file
     is_pinned = config.summary.engine == "k3s" and bool(config.install_setting("version"))
     return is_pinned and machine.status.has_failed and not machine.facts.get("k3s")

@@ -27,6 +27,7 @@ from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
 from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config
 from kairos_deploy.os_config import bundle_address, os_cloud_config
+from kairos_deploy.worker_file import worker_file
 
 _USER_DATA = """\
 #cloud-config
@@ -159,6 +160,8 @@ def _print_user_data(config: ConfigFile, choices: Choices, printing: _Printing) 
     join = printing.join
     if join is None:
         join = config.is_deployed and bool(config.summary.quorum)
+    if join:
+        config = worker_file(config)
     if printing.bundle:
         text = os_cloud_config(config, printing.bundle, choices, join=join)
     else:

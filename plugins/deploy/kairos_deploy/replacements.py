@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping
 
 from kairos_app.cli.progress import confirm
 from kairos_app.doctor.partial_config import shown_settings
@@ -21,11 +21,11 @@ _KEEP_PROGRAMS = "To keep the newer version, install it on this computer, or nam
 
 
 def confirm_replacements(
-    machines: Sequence[Machine], config: ConfigFile, kairos: KairosSupply, deployed: DeployedFiles, *, yes: bool
+    files: Mapping[Machine, ConfigFile], kairos: KairosSupply, deployed: DeployedFiles, *, yes: bool
 ) -> None:
     """Print the changes. Ask if a machine would lose somebody else's newer program or edit. Raises KairosError."""
     remedies: dict[str, str] = {}
-    for machine in machines:
+    for machine, config in files.items():
         for line in _downgrades(machine, kairos):
             machine.say(line)
             if machine.facts.get("build") not in deployed_builds(machine.name):

@@ -55,7 +55,7 @@ async def update(tmp_path, path, monkeypatch):
         machine = Machine(Connection("n1", tmp_path / "ssh"), 2)
         lines = (("line", line) for line in theirs.splitlines())
         machine.facts = Facts([("machine", "x86_64"), *facts, ("file", CONFIG), *lines])
-        confirm_replacements([machine], ConfigFile.parse(path, ours), supply, DeployedFiles(path), yes=yes)
+        confirm_replacements({machine: ConfigFile.parse(path, ours)}, supply, DeployedFiles(path), yes=yes)
 
     return check
 

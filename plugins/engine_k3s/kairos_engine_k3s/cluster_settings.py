@@ -23,6 +23,7 @@ from kairos_core.interfaces.cluster_settings import (
 )
 from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
+from kairos_engine_k3s.launch import DATA_DIRECTORY
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
@@ -32,6 +33,12 @@ _DATABASE = "--datastore-endpoint"
 _EXTERNAL_DB = "external-db"
 """Stands for `EXTERNAL_DB` in a saved value of `_DATABASE`; k3s has no such flag.
 An inherited flag would override a machine's own `EXTERNAL_DB`, and so undo a change of the password."""
+
+_WITHOUT_ENCRYPTION = (
+    *("--secrets-encryption", "--kube-apiserver-arg=encryption-provider-config"),  # the user has decided
+    *("--token", "--token-file"),  # the user's token may open an existing cluster in the database
+)
+"""With any of these flags, Kairos does not turn on the encryption of Secrets."""
 
 _ITEMS = ("disable", "tls-san")
 _LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-taint")
@@ -78,7 +85,14 @@ _DEFAULTS = {
 }
 _VARIABLES = {variable: flag for flag, variable in SECRET.items()} | {
     f"K3S_{flag.upper().replace('-', '_')}": flag
-    for flag in ("datastore-cafile", "datastore-certfile", "datastore-keyfile", "system-default-registry")
+    for flag in (
+        "data-dir",
+        "datastore-cafile",
+        "datastore-certfile",
+        "datastore-keyfile",
+        "system-default-registry",
+        "token-file",
+    )
 }
 _MADE_BY_K3S = re.compile(
     r".*/server/(tls/((client|server|serving|request-header|service|dynamic)[-.].*|(etcd|kube-[^/]*|temporary-certs)/.*)"
@@ -105,6 +119,22 @@ class K3sClusterSettings(ClusterSettings):
     def own(self) -> Sequence[ClusterSetting]:
         found = self._settings(self._own(read_configuration(self._disk, self._server().in_force)), Role.MASTER)
         return [each for each in found if each.scope is not SettingScope.REGISTRATION]
+
+    def for_new_cluster(self) -> Sequence[ClusterSetting]:
+        """Encrypt the Secrets in an external database, which others run and dump.
+
+        k3s stores the key there only with a cluster's first start, encrypted with the token. In an older cluster, each
+        server would make up a key of its own. Source: k3s-io/k3s, pkg/cluster/storage.go.
+        """
+        server = self._server().in_force
+        own = self._own(read_configuration(self._disk, server))
+        if _DATABASE not in own or server.replace_args or not own.keys().isdisjoint(_WITHOUT_ENCRYPTION):
+            return ()
+        directory = own["--data-dir"][-1].value if "--data-dir" in own else DATA_DIRECTORY
+        has_run = self._disk.path(f"{directory}/server/token").exists()
+        if has_run and not self._disk.path(f"{directory}/server/cred/encryption-config.json").exists():
+            return ()
+        return self._settings(_by_name([Argument("secrets-encryption")]), Role.MASTER)
 
     def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
         variables = {

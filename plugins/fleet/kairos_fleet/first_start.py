@@ -78,6 +78,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
     elif not (is_master and (definition.number or was_master)):
         # This is a worker, or the master that creates a cluster. An unreadable definition has no number either.
         await asyncio.to_thread(masters.forget)
+        if is_master and not cluster.origin:
+            await finish_in_thread(masters.begin_cluster)
     await _install_version(fleet, definition, staged, cluster.origin)
 
 

@@ -247,3 +247,36 @@ def test_a_secret_that_stored_settings_show_is_hidden_and_is_no_difference(machi
 )
 def test_a_hidden_part_matches_what_a_stored_definition_shows(one, other, expected):
     assert may_be_same(one, other) is may_be_same(other, one) is expected
+
+
+def test_a_new_cluster_with_a_database_encrypts_its_secrets_on_every_master(machine, tmp_path):
+    machine("first", CIDR, external_db=URL).begin_cluster()
+    server = tmp_path / "first/var/lib/rancher/k3s/server"
+    (server / "cred").mkdir(parents=True)
+    for name in ("cred/encryption-config.json", "token"):  # k3s has started, and the agent restarts
+        (server / name).touch()
+    theirs = created(machine, CIDR, external_db=URL)
+    machine("second").take_over(theirs)
+    assert ENCRYPTION in machine("second").effective()
+    assert public(theirs)["--service-cidr"] == public(machine("other", CIDR).effective())["--service-cidr"]
+
+
+@pytest.mark.parametrize("flags", [(), (DATABASE, "--token=own"), (DATABASE, f"{ENCRYPTION}=false")])
+def test_encryption_is_not_added_without_a_database_or_against_the_users_flags(machine, flags):
+    machine("first", *flags).begin_cluster()
+    assert ENCRYPTION not in machine("first", *flags).effective()
+
+
+def test_encryption_is_not_added_to_a_cluster_that_was_created_without_it(machine, tmp_path):
+    theirs = created(machine, external_db=URL)
+    assert ENCRYPTION not in theirs
+    restored = machine("restored", external_db=URL)
+    restored.begin_cluster()
+    restored.take_over(theirs)
+    assert ENCRYPTION not in restored.effective()
+
+    token = tmp_path / "earlier/var/lib/rancher/k3s/server/token"
+    token.parent.mkdir(parents=True)
+    token.touch()
+    machine("earlier", external_db=URL).begin_cluster()
+    assert ENCRYPTION not in machine("earlier", external_db=URL).effective()

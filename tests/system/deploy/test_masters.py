@@ -6,6 +6,8 @@ import json
 import re
 
 import pytest
+import yaml
+from kairos_deploy.facts import CONFIG
 
 from kairos_testing.lab import Machine
 from tests.system.deploy.test_deploy import snapshot
@@ -79,3 +81,23 @@ async def test_a_third_machine_brings_the_offer_of_three_masters(site):
     assert offer, added.stdout
     await site.sh(f"{offer[1]} --yes")
     assert await masters(site) == set("abc")
+
+
+@pytest.mark.thorough
+async def test_only_masters_keep_the_password_of_the_database_and_a_promoted_worker_inherits_it(site):
+    machines = {name: await add(site, name) for name in "abc"}
+    site.publish_fake_k3s()
+    await site.sh("kairos init --nodes 2 --yes")
+    file = site.file(".config/kairos/kairos.yaml")
+    config = yaml.safe_load(file.read_text())
+    config["p2p"]["auto"] = {"ha": {"external_db": f"sqlite://{site.lab.directory}/objects.db?password=hush-hush"}}
+    file.write_text(f"#cloud-config\n{yaml.safe_dump(config)}")
+
+    await site.sh("kairos deploy a b")
+    assert "differs" not in (await site.sh("kairos deploy a b c")).stdout
+
+    knowing = {name for name, each in machines.items() if "hush-hush" in each.path(CONFIG).read_text()}
+    assert len(knowing) == 1
+    assert knowing == await masters(site)
+    await site.sh("kairos cluster move-master c --yes")
+    assert await masters(site) == {"c"}

@@ -114,6 +114,7 @@ async def test_two_masters_with_postgresql_survive_the_loss_of_one_and_then_of_a
     async with diagnosis_on_failure(site):
         phrase = await deploy(site, distribution, ["pi-1", "pi-2", "pi-3"], external_db=url, master_nodes=1)
         masters, [worker] = await until_nodes(site, masters=2, workers=1)
+        assert PASSWORD not in worker.path("/etc/kairos/kairos.yaml").read_text()
         await run_a_shop(site, worker)
         await eventually(partial(site.sh, "kairos volume backup shop"), TIMEOUT)
         await keep_a_copy(site, server)
@@ -139,6 +140,7 @@ async def test_two_masters_with_postgresql_survive_the_loss_of_one_and_then_of_a
         await type_in(site, connect)
         await until_nodes(site, masters=2, workers=1)
         assert before.items() <= (await objects(site)).items()
+        assert await kubectl(site, "get secret after-the-backup --output=jsonpath={.data.key}") == "dmFsdWU="
         assert await kubectl(site, "exec deploy/shop -- cat /data/orders") == "three orders\n"
 
 
@@ -153,3 +155,7 @@ async def test_one_master_forms_a_cluster_with_mariadb(distribution, site):
     query = "SELECT DISTINCT name FROM k3s.kine WHERE name LIKE '/registry/deployments/%'"
     rows = await database.run("mariadb", "--no-defaults", "--host=127.0.0.1", "-uk3s", f"-p{PASSWORD}", "-e", query)
     assert "/registry/deployments/default/shop" in rows.stdout
+    if distribution.engine == "k3s":
+        query = "SELECT DISTINCT LEFT(value, 8) FROM k3s.kine WHERE name LIKE '/registry/secrets/%' AND value != ''"
+        login = ("--no-defaults", "--host=127.0.0.1", "-uk3s", f"-p{PASSWORD}")
+        assert (await database.run("mariadb", *login, "--skip-column-names", "-e", query)).stdout == "k8s:enc:\n"

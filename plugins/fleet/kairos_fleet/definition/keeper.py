@@ -176,7 +176,9 @@ class Definitions:
         observer = self.observer
         if host.cluster is None or not {stream.peer, host.me.peer} <= host.cluster.masters:
             return {}
-        if not (observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)):
+        is_known = observer.is_current or (host.cluster.has_data and host.engine_state is EngineState.READY)
+        # The others may start before the first master is ready, and have what it has added in none of their files.
+        if not (is_known or observer.master_settings.is_creating):
             return {}
         return {"settings": encode(await asyncio.to_thread(observer.master_settings.effective))}
 

@@ -97,6 +97,7 @@ class MasterSettings:
     ) -> None:
         self._engine = engine.cluster_settings() if engine else None
         self._file = file
+        self._creation_mark = file.with_name("creates-cluster")
         self._database = database
         self._has_database = has_database
         if self._engine is not None:
@@ -107,6 +108,8 @@ class MasterSettings:
         saved = self._saved()
         own = self._own()
         table = {name: each for name, each in (saved or {}).items() if not _is_removable(each)}
+        if self.is_creating:
+            table = self._for_new_cluster()
         for name, each in own.items():
             is_late = saved is not None and (name not in saved or saved[name].scope is SettingScope.SHARED)
             # The cluster was not created with this one, so the user must be able to remove it again. A database that
@@ -114,6 +117,17 @@ class MasterSettings:
             is_removable = is_late and _is_fixed(each) and not self._is_database(name)
             table[name] = replace(each, scope=SettingScope.SHARED) if is_removable else each
         return table
+
+    def begin_cluster(self) -> None:
+        """Add the engine's settings for a new cluster, until `save` keeps them with the others. Raises KairosError."""
+        if self._for_new_cluster():
+            with disk_errors(f"write {self._creation_mark}"):
+                write_file(self._creation_mark, b"")
+
+    @property
+    def is_creating(self) -> bool:
+        """True while this master has settings from `begin_cluster` that are not saved yet."""
+        return self._creation_mark.exists() and not self._file.exists()
 
     def database_in(self, table: Table) -> Table:
         """Return those of the settings that select an external database."""
@@ -187,6 +201,7 @@ class MasterSettings:
         Raises OperationError.
         """
         with disk_errors(f"delete {self._file}"):
+            self._creation_mark.unlink(missing_ok=True)
             self._file.unlink(missing_ok=True)
         keep_copy(self._file, None)
 
@@ -202,6 +217,12 @@ class MasterSettings:
                 scope=each.scope, shown=shown_text(each.shown), value=each.value, files=each.files, is_own=True
             )
             for each in (self._engine.own() if self._engine else ())
+        }
+
+    def _for_new_cluster(self) -> dict[str, Kept]:
+        return {
+            each.name: Kept(scope=each.scope, shown=shown_text(each.shown), value=each.value, files=each.files)
+            for each in (self._engine.for_new_cluster() if self._engine else ())
         }
 
     def _saved(self) -> Table | None:
