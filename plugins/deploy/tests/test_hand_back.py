@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_deploy.facts import Facts
-from kairos_deploy.hand_back import check_all_are_named
+from kairos_deploy.hand_back import check_all_are_named, plan_agent_token
 from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.processes import DeployError
 
@@ -72,3 +72,31 @@ def test_the_nodes_are_counted_with_the_programs_in_the_data_directory(tmp_path)
     script += f"\nPATH={tmp_path}:$PATH; count_nodes '/my ssd'\n"
     output = subprocess.run(["sh", "-s"], input=script, capture_output=True, text=True, check=True).stdout
     assert output.split() == ["kairos:nodes=2"]
+
+
+@pytest.mark.parametrize(
+    ("own_token", "report", "decisions"),
+    [
+        pytest.param("a", MEMBER, ["drop", "drop"], id="an adopted worker"),
+        pytest.param(None, MEMBER, ["drop"], id="a worker that was not taken over"),
+        pytest.param("", MEMBER, ["keep"], id="an added worker"),
+        pytest.param("b", MEMBER, ["keep", "keep"], id="after a rotation"),
+        pytest.param("a", STOPPED, [], id="an interrupted run"),
+    ],
+)
+async def test_the_agent_token_is_dropped_only_if_all_have_the_servers_token(own_token, report, decisions):
+    decided = []
+
+    def answering(answer):
+        async def step(_name, *call):
+            decided.extend(call[1:])
+            return [("result", json.dumps(answer))]
+
+        found = Machine(SimpleNamespace(destination="host", step=step), 4)
+        found.facts = Facts(report)
+        return found
+
+    worker = answering({"is_server": False, "own_token": own_token})
+    server = answering({"is_server": True, "own_token": "a"})
+    assert await plan_agent_token([worker, server]) == [server, worker]
+    assert decided == decisions

@@ -97,6 +97,7 @@ class Launch:
     `inherited` are the arguments, including secrets, that come from the cluster and not from this machine's settings.
     k3s reads the `registry_files` when it starts. `mounts` is as in `Service`. `users_flags` are those from
     the settings, without secrets. `config_keys` are the keys of the config file, as it spells them.
+    `adds_agent_token` is True if a server's token for workers is from Kairos, and not from the user.
     """
 
     service: str
@@ -115,6 +116,7 @@ class Launch:
     mounts: str = ""
     users_flags: tuple[str, ...] = field(default=(), repr=False, compare=False)
     config_keys: frozenset[str] = frozenset()
+    adds_agent_token: bool = False
 
     @property
     def effective(self) -> tuple[str, ...]:
@@ -304,11 +306,15 @@ def launch_of(
     merged = (*merged, *to_stderr)
     environment = {} if block.replace_env else _join_environment(plan)
     environment |= {"KAIROS_INTERFACE": plan.attachment.made} if plan.attachment.made else {}
-    environment |= {name: secret.get_secret_value() for name, secret in block.env.items()}
+    variables = {name: secret.get_secret_value() for name, secret in block.env.items()}
+    if not variables.get(AGENT_TOKEN):  # the settings of an adoption by 0.8.0 have an empty one
+        variables.pop(AGENT_TOKEN, None)
+    environment |= variables
     environment |= their_secrets if block.replace_args else secrets | their_secrets
     given = argument_value((*map(str, configured), *map(str, merged)), "agent-token-file")
     if given or "K3S_AGENT_TOKEN_FILE" in environment:
         environment.pop(AGENT_TOKEN, None)  # k3s uses the token in the file, so workers must not get ours
+    is_users = AGENT_TOKEN in variables | their_secrets or any(each.name == "agent-token" for each in configured)
     lease = {str(argument) for argument in ours if argument in _LEASE}  # an upgrade must not restart every master
     users_server = [f"--server={block.env['K3S_URL'].get_secret_value()}"] if "K3S_URL" in block.env else []
     launch = Launch(
@@ -321,6 +327,7 @@ def launch_of(
         endpoint=plan.attachment.endpoint or "",
         of_masters=() if plan.role.is_master else of_masters,
         replaces_env=block.replace_env,
+        adds_agent_token=AGENT_TOKEN in environment and not is_users,
         users_flags=(*map(str, theirs), *users_server),
     )
     _check_name(launch)

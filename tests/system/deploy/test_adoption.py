@@ -51,6 +51,7 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
     assert TOKEN not in adopted.stdout + adopted.stderr
     assert await ready_nodes(server) == nodes
     assert [starts_of(each) for each in machines] == [2, 2]
+    assert TOKEN not in (await sh(machines[1], "cat /etc/systemd/system/k3s-agent.service.env")).stdout
     backup = await sh(server, "cd /var/lib/rancher/k3s/before-kairos-* && sha256sum -c sha256sums && cat token")
     assert "sqlite.db: OK" in backup.stdout
     assert TOKEN in backup.stdout
@@ -64,7 +65,7 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
 
     print((await site.sh("kairos deploy --hand-back server agent --yes")).stdout)
     assert [await files_of(each) for each in machines] == files
-    assert [starts_of(each) for each in machines] == [2, 3]  # the agent's unit has its own name again
+    assert [starts_of(each) for each in machines] == [3, 3]  # without the agent token, and under the unit's own name
     assert not any([await has_kairos(each) for each in machines])
     assert "kairos" not in (await sh(server, "k3s kubectl get configmaps -n kube-system -o json")).stdout
     for each in machines:
@@ -210,7 +211,7 @@ async def test_both_commands_continue_after_a_kill_at_each_step_and_after_a_powe
 
     assert [await files_of(each) for each in servers] == files
     assert not any([await has_kairos(each) for each in servers])
-    assert [starts_of(each) for each in servers[:2]] == [2, 2]
+    assert starts_of(one) == 3  # it has dropped the agent token
     assert one.path("/var/lib/rancher/k3s/server/token").read_text() == token
     await sh(three, "k3s kubectl get configmap shop -o json")
 

@@ -212,14 +212,14 @@ async def containers_of(kubectl):
 async def secrets_of(machine):
     """Return the hashes of the keys, tokens and certificates that a plain restart of k3s keeps too."""
     files = (
-        f"{DATA}/server/token {DATA}/server/cred/passwd {DATA}/server/tls/*.crt {DATA}/server/tls/*.key "
+        f"{DATA}/server/token {DATA}/server/tls/*.crt {DATA}/server/tls/*.key "
         f"{DATA}/server/tls/etcd/* {DATA}/agent/*-ca.crt /etc/rancher/node/password /etc/rancher/k3s/k3s.yaml"
     )
     return (await sh(machine, f"sha256sum {files}", check=False)).stdout.splitlines()
 
 
 async def adopt(site, kubectl, servers):
-    """Compare an adoption with a plain restart, and check that it changes nothing."""
+    """Compare an adoption with a plain restart, and check that it only adds an agent token."""
     first = servers[0]
     async with probing(site, servers) as plain:
         await sh(first, "systemctl restart k3s")
@@ -250,6 +250,11 @@ async def adopt(site, kubectl, servers):
     assert not changed, "\n".join(changed)
     assert all(name.startswith("kairos-") for _, _, name in added)
     assert [await secrets_of(each) for each in site.machines] == secrets
+    [agents] = {each.path(f"{DATA}/server/agent-token").read_text().strip() for each in servers}
+    assert "::node:" in agents
+    assert agents.rpartition(":")[2] not in first.path(f"{DATA}/server/token").read_text()
+    for worker in (each for each in site.machines if each not in servers):
+        assert agents in worker.path("/etc/systemd/system/k3s-agent.service.env").read_text()
 
 
 def names(site):
@@ -308,6 +313,7 @@ async def add_machine_and_upgrade(site, kubectl, older, newer):
     own = yaml.safe_load(site.machines[0].path("/etc/kairos/restic.yaml").read_text())
     new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
     await run(site, "kairos deploy new")
+    assert "::node:" in new.path("/etc/systemd/system/k3s-agent.service.env").read_text()
     if older is not newer:
         await run(site, f"kairos upgrade kubernetes {newer.version} --from mirror/{newer.version} --images --yes")
     nodes = (await kubectl.get("nodes"))["items"]

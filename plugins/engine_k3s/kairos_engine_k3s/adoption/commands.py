@@ -16,7 +16,7 @@ import yaml
 from kairos_app.cli.group import CommandGroup
 from kairos_core import EngineError
 from kairos_core.yaml.parsers import load_yaml
-from kairos_engine_k3s.adoption import backup, hand_back, objects, take_over
+from kairos_engine_k3s.adoption import backup, hand_back, objects, take_over, worker_token
 from kairos_engine_k3s.adoption.installation import find_running
 from kairos_engine_k3s.adoption.node import administrator, read_node
 from kairos_engine_k3s.adoption.record import Record
@@ -118,10 +118,19 @@ def confirm() -> None:
 
 @adoption.command("check-hand-back")
 def check_hand_back() -> None:
-    """Fail if this machine's k3s cannot run without Kairos. Print its data directory."""
+    """Fail if this machine's k3s cannot run without Kairos. Print what the other steps need to know."""
     disk = Disk(HOME)
     hand_back.check_hand_back(disk)
-    _print({"data_directory": disk.state().data_directory})
+    state = disk.state()
+    token = worker_token.own_token_digest(disk)
+    _print({"data_directory": state.data_directory, "is_server": state.service == "k3s", "own_token": token})
+
+
+@adoption.command("agent-token")
+@click.argument("decision", type=click.Choice(["drop", "keep"]))
+def agent_token(decision: str) -> None:
+    """Record what the hand-back does with the agent token that Kairos has added."""
+    worker_token.plan_drop(Disk(HOME), drops=decision == "drop")
 
 
 @adoption.command("hand-back")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
+from contextlib import suppress
 from dataclasses import replace
 
 from kairos_core import EngineError
 from kairos_core.system.files import sync_to_disk
+from kairos_engine_k3s.adoption import worker_token
 from kairos_engine_k3s.adoption.plain_files import (
     REPEAT_FIRST_COMMAND,
     is_half_written,
@@ -42,15 +45,18 @@ def check_hand_back(disk: Disk) -> None:
 async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str:
     """Give this machine its own files again, or else plain ones, and describe the result. Raises EngineError.
 
-    k3s restarts only if its unit gets another name. With `is_undo`, it always returns to its own files, and restarts.
+    k3s restarts only if its unit gets another name, or if it is a server that drops Kairos' agent token. With
+    `is_undo`, it always returns to its own files, and restarts.
     """
     record = Record.read(disk)
     state = disk.state()
     if record is None and not state.service:
         return "k3s keeps its files"
+    has_agent_token = state.service == "k3s" and worker_token.is_in_use(disk)
     with datastore_errors("hand k3s back"):
         if record and (is_undo or not record.confirmed or _is_as_adopted(record, disk)):
-            await _return_to_own_files(record, disk, supervisor, restarts=is_undo and bool(state.files))
+            restarts = has_agent_token or (is_undo and bool(state.files))
+            await _return_to_own_files(record, disk, supervisor, restarts=restarts)
             result = f"k3s has its own files again, and runs as {record.service}.service"
             if not is_undo:
                 result += f". {REPEAT_FIRST_COMMAND}"
@@ -59,7 +65,8 @@ async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str
             if plain.service != state.service:
                 await supervisor.stop(state.service)
             write_plain_files(plain, disk)
-            await supervisor.start(plain.service)
+            restarts = has_agent_token and worker_token.is_dropped(disk)
+            await (supervisor.restart if restarts else supervisor.start)(plain.service)
             result = plain.result
         _forget(disk)
     return result
@@ -68,6 +75,8 @@ async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str
 def _is_as_adopted(record: Record, disk: Disk) -> bool:
     """Return True if the owner's files would start the k3s that runs now."""
     if is_half_written(disk.state().service, disk):
+        return False
+    if worker_token.is_in_use(disk) and not worker_token.is_dropped(disk):
         return False
     return record.confirmed == record.fingerprint(disk) and not has_lost_its_server(record, disk)
 
@@ -88,6 +97,9 @@ async def _return_to_own_files(record: Record, disk: Disk, supervisor: Superviso
             sync_to_disk(path.parent)
         if path.parent.name.endswith(".service.d"):
             remove_if_empty(path.parent)
+    if restarts:
+        with suppress(FileNotFoundError):  # the owner's unit does not do this. See `Launch.passwords`
+            os.utime(disk.path(f"{record.data_directory}/server/cred/passwd"), (0, 0))
     await (supervisor.restart if restarts else supervisor.start)(record.service)
 
 

@@ -211,7 +211,7 @@ def _drop_ins(settings: PlainSettings, disk: Disk) -> Iterator[File]:
     lines = disk.read(f"{UNITS}/{launch.service}.service.d/{DROP_IN}")
     if lines and settings.command.service != launch.service:
         yield File(f"{directory}/{DROP_IN}", lines)
-    if launch.is_server and settings.now.unit.environment.get(AGENT_TOKEN):
+    if launch.is_server and disk.environment().get(AGENT_TOKEN):  # also if it is dropped now
         yield File(f"{directory}/10-passwords.conf", _PASSWORDS.format(file=json.dumps(launch.passwords)), 0o644)
     if added := settings.added_variables:
         file = f"{directory}/{_ADDED_VARIABLES}"

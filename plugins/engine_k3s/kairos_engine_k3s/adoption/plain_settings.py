@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from kairos_engine_k3s.adoption import worker_token
 from kairos_engine_k3s.adoption.computed_flags import ComputedFlags, constants_among
 from kairos_engine_k3s.adoption.first_command import InstallerCommand, read_first_command
 from kairos_engine_k3s.adoption.installation import VARIABLES, Installation
@@ -12,7 +13,7 @@ from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.adoption.translation import Addresses
 from kairos_engine_k3s.adoption.unit import UNITS, read_unit
 from kairos_engine_k3s.arguments import ADDING, take_secrets
-from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.launch import AGENT_TOKEN, HOME
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 
@@ -104,7 +105,13 @@ def moved(text: str) -> str:
 def _installation(service: str, disk: Disk) -> Installation:
     drop_in = kairos_drop_in(service)
     file = drop_in if disk.read(drop_in) else f"{UNITS}/{service}.service"
-    return Installation.of(read_unit(disk, service, [file]), disk)
+    unit = read_unit(disk, service, [file])
+    if worker_token.is_dropped(disk):
+        environment = {name: value for name, value in unit.environment.items() if name != AGENT_TOKEN}
+        if service == "k3s-agent":
+            environment["K3S_TOKEN"] = worker_token.own_token(disk)
+        unit = replace(unit, environment=environment)
+    return Installation.of(unit, disk)
 
 
 def _first_command(now: Installation, record: Record | None, disk: Disk) -> tuple[InstallerCommand, str]:

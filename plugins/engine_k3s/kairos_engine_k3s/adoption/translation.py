@@ -18,7 +18,7 @@ from kairos_engine_k3s.adoption.installation import Installation, variable_of
 from kairos_engine_k3s.adoption.node import Node
 from kairos_engine_k3s.adoption.unit import UNITS, Line
 from kairos_engine_k3s.arguments import SHORT
-from kairos_engine_k3s.launch import AGENT_TOKEN, HOME
+from kairos_engine_k3s.launch import HOME
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 
@@ -79,15 +79,13 @@ def settings_for(installation: Installation, node: Node, addresses: Addresses) -
     of_servers = [each for each in flags if each.name != "disable-apiserver-lb"]
     environment = installation.unit.environment
     variables = {name: value for name, value in environment.items() if name not in VARIABLES_OF_KAIROS}
-    # Kairos would add a token for workers, which locks out those that were given only the server's password.
-    no_agent_token = {AGENT_TOKEN: ""} if is_server else {}
     agents_variables = dict(variables)
     if _has_keys_of_servers(installation):
         of_agents = [*(each for each in of_agents if each.name != "config"), Argument("config", WORKER_CONFIG)]
         agents_variables.pop("K3S_CONFIG_FILE", None)
     return {
         "hostname": node.name,
-        "k3s": {"args": _quoted(of_servers), "env": no_agent_token | variables},
+        "k3s": {"args": _quoted(of_servers), "env": variables},
         "k3s-agent": {"args": _quoted(of_agents), "env": agents_variables},
     }
 

@@ -10,7 +10,7 @@ import pytest
 import yaml
 from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.adoption import survey as surveying
-from kairos_engine_k3s.adoption import take_over
+from kairos_engine_k3s.adoption import take_over, worker_token
 from kairos_engine_k3s.adoption.hand_back import hand_back
 from kairos_engine_k3s.adoption.installation import Running
 from kairos_engine_k3s.adoption.node import _node
@@ -113,6 +113,7 @@ class Owned:
     PASSWORD = "the-owners-password"
     TOKEN = f"K10{'a' * 64}::server:{PASSWORD}"
     ADDRESS = "192.168.1.11"
+    AGENT_PASSWORD = "the-workers-token-for-a-new-cluster"
     MASTER = "https://192.168.1.10:6443"
 
     def __init__(self, root):
@@ -129,6 +130,8 @@ class Owned:
         self.service = ""
         self.settings = ""
         self.result = ""
+        self.join_token = self.TOKEN
+        self.shared_worker_token = ""
         self.unix_started = 0.0
         self._first = None
         install_fake_k3s(root / "usr/local/bin", root, version=VERSION)
@@ -231,13 +234,14 @@ class Owned:
         # Without --node-ip, the agent may choose any interface that reaches its peers.
         address = (*wanted_addresses(config), *reversed(self.addresses.candidates))[0]
         joins = role in (Role.WORKER, Role.HA)
+        agents = self.shared_worker_token if joins else self.AGENT_PASSWORD
         plan = NodePlan(
             role,
             config.hostname,
             Attachment(interface=self.addresses.interfaces[address], node_ip=address),
             cluster_token=None if joins else SecretStr("the-token-for-a-new-cluster"),
-            worker_token=None if joins else SecretStr("the-workers-token-for-a-new-cluster"),
-            join=Join(self.MASTER, SecretStr(self.TOKEN)) if joins else None,
+            worker_token=SecretStr(agents) if agents else None,
+            join=Join(self.MASTER, SecretStr(self.join_token)) if joins else None,
         )
         settings = config.settings
         await K3sEngine(settings["k3s"], settings["k3s-agent"], root=self.disk.root, supervisor=self.units).apply(plan)
@@ -247,8 +251,9 @@ class Owned:
     def confirm(self):
         take_over.confirm(Record.read(self.disk), self.disk)
 
-    async def hand_back(self):
+    async def hand_back(self, *, others_have_own_token=True):
         """Hand the machine back, and return how k3s starts then. `result` is what the owner is told."""
+        worker_token.plan_drop(self.disk, drops=others_have_own_token and bool(worker_token.own_token(self.disk)))
         self.result = await hand_back(self.disk, self.units, is_undo=False)
         [self.service] = self.units.running
         return self.restart()

@@ -65,6 +65,10 @@ class _Adoption:
         await self._adopt(self._owner.machines)
         await check(world)
         self._require_starts(self._owner.machines, 2)
+        if self._credentials["agent-token"] == self._credentials["token"]:
+            self._credentials["agent-token"] = _credentials_of(first.host)["agent-token"]
+        if self._credentials["agent-token"] == self._credentials["token"]:
+            raise Violation("workers_get_no_server_token: the adopted cluster has no agent token")
         await self._require_credentials()
         after = await self._possessions()
         if changed := [f"{key} from {before[key]} to {after[key]}" for key in before if before[key] != after[key]]:
