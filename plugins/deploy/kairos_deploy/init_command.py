@@ -25,6 +25,7 @@ from kairos_core.interfaces.extension import ClusterFileRequest
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
+from kairos_deploy.metadata_rules import RULES, RULES_FILE
 from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config
 from kairos_deploy.os_config import bundle_address, os_cloud_config
 from kairos_deploy.worker_file import worker_file
@@ -37,7 +38,16 @@ write_files:
     permissions: "0600"
     content: |
 {config}
-{join}runcmd:
+{join}  - path: {rules_file}
+    permissions: "0600"
+    content: |
+{rules}
+packages:
+  - nftables
+bootcmd: # runs at each boot, before Kubernetes. At the first one, the file is not written yet
+  - test ! -e {rules_file} || nft -f {rules_file}
+runcmd:
+  - nft -f {rules_file} || exit 1
   - |
 {script}
 """
@@ -283,6 +293,8 @@ def user_data(config: ConfigFile, release_url: str | None, *, join: bool = False
     return _USER_DATA.format(
         path=CONFIG,
         join=_JOIN if join else "",
+        rules_file=RULES_FILE,
+        rules=textwrap.indent(RULES, " " * 6),
         # The comment fixes the indentation of the block, even if the file starts with spaces.
         config=textwrap.indent(f"# Written by cloud-init.\n{config.text.rstrip()}", " " * 6),
         script=textwrap.indent(script, " " * 4),

@@ -129,10 +129,19 @@ def test_init_asks_only_for_values_that_no_option_provides() -> None:
 def test_the_cloud_init_data_embeds_the_config_file_but_keeps_secrets_out_of_commands() -> None:
     init("--engine=kubeadm")
     data = yaml.safe_load(init("--cloud-init", "--release-url=https://mirror.example/a;b/").stdout)
-    [file], [script] = data["write_files"], data["runcmd"]
+    [file, _rules], [_load, script] = data["write_files"], data["runcmd"]
     assert (yaml.safe_load(file["content"]), file["permissions"]) == (yaml.safe_load(written().text), "0600")
     assert script.startswith("from='https://mirror.example/a;b'\n")
     assert yaml.safe_load(file["content"])["p2p"]["network_token"] not in script
+
+
+def test_user_data_blocks_the_metadata_service_before_the_installation_and_at_each_boot() -> None:
+    init("--engine=kubeadm")
+    data = yaml.safe_load(init("--cloud-init").stdout)
+    rules = data["write_files"][-1]
+    assert "169.254.169.254" in rules["content"]
+    assert data["runcmd"] == [f"nft -f {rules['path']} || exit 1", "kairos install\n"]
+    assert data["bootcmd"] == [f"test ! -e {rules['path']} || nft -f {rules['path']}"]
 
 
 def test_the_vpn_subnet_avoids_the_networks_of_the_machines() -> None:
@@ -181,7 +190,7 @@ def test_a_config_file_saved_on_windows_gives_the_same_text(encoding: str) -> No
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_user_data_starts_no_cluster_once_the_cluster_was_deployed(nodes: int) -> None:
     def nodes_to_start(*options: str) -> int:
-        files = yaml.safe_load(init("--cloud-init", *options).stdout)["write_files"]
+        *files, _rules = yaml.safe_load(init("--cloud-init", *options).stdout)["write_files"]
         return summarize_config(sorted((each["path"], each["content"]) for each in files)).nodes_to_start
 
     assert "needs the file of an existing cluster" in init("--cloud-init", "--join").output
