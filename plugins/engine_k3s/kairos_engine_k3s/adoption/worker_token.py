@@ -61,7 +61,7 @@ def is_in_use(disk: Disk) -> bool:
     """Return True if k3s has an agent token that the owner's files lack. Raises EngineError."""
     tokens = _tokens(disk)
     if _is_server(disk):
-        return tokens.adds_agent_token
+        return bool(tokens.adds_agent_token)
     return "::node:" in tokens.written and password(tokens.written) != password(own_token(disk))
 
 
