@@ -74,12 +74,14 @@ async def check_move(make: Callable[[str], EngineMachine], directory: Path, role
 
     plan = await datastore_of(second).restore(directory / "moved", snapshot, new.plan(role))
     await second.apply(plan)
-    moved = new.join(await reached(second, EngineState.READY))
+    status = await reached(second, EngineState.READY)
+    moved = new.join(status)
     assert not (mismatch := await datastore_of(second).check_restored()), f"the new master runs, but {mismatch}"
     assert moved.token == join.token, "a restored cluster must keep its join token"
     found = await datastore_of(second).snapshot(directory / "restored")
     assert found.cluster_uid == snapshot.cluster_uid, "a restore must start the same cluster"
 
+    moved = replace(moved, token=status.worker_token or moved.token)  # as a node chooses it for a worker
     await worker.apply(other.plan(Role.WORKER, moved))
     await reached(worker, EngineState.READY)
     await first.apply(old.plan(Role.WORKER, moved))
