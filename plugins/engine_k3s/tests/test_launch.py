@@ -72,7 +72,7 @@ def test_k3s_servers_and_agents_run_as_separate_services() -> None:
         "k3s", server.arguments, server.environment,
         title="Lightweight Kubernetes (server)", documentation="https://k3s.io", block="k3s", notifies=True,
         guard=("/var/lib/kairos/engine_k3s/has-data", "/var/lib/rancher/k3s/server/db"),
-        backdated="/var/lib/rancher/k3s/server/cred/passwd", needs_home=True,
+        backdated="/var/lib/rancher/k3s/server/cred/passwd", needs_home=True, login_prefix="CONTAINERD_",
     )  # fmt: skip
     assert agent.definition == Service(
         "k3s-agent", agent.arguments, agent.environment,
