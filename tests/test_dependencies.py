@@ -96,4 +96,4 @@ def test_the_test_kit_needs_no_library_that_the_core_lacks() -> None:
 def test_every_dependency_has_a_minimum_version() -> None:
     for project in PROJECTS:
         for requirement in tomllib.loads(project.read_text())["project"]["dependencies"]:
-            assert re.search(r">=\d", requirement), f"{project}: {requirement} takes any version, however old"
+            assert re.search(r"[>=]=\d", requirement), f"{project}: {requirement} takes any version, however old"

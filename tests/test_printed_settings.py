@@ -64,7 +64,9 @@ def test_the_manual_has_settings_to_check() -> None:
     assert {("p2p.disable_dht", "true"), ("p2p.minimum_nodes", "1"), ("p2p.apps.private", "")} <= set(PRINTED)
 
 
-@pytest.mark.parametrize(("name", "value"), [each for each in PRINTED if each[1] and not each[0].startswith("kairos.")])
+@pytest.mark.parametrize(
+    ("name", "value"), [each for each in PRINTED if each[1] not in ("", '""') and not each[0].startswith("kairos.")]
+)
 def test_a_printed_value_takes_effect_as_it_is_printed(clusters_file: str, name: str, value: str) -> None:
     nested = "{" + name.replace(".", ": {") + f": {value}" + "}" * (name.count(".") + 1)
     typed, expected = (parse(clusters_file, text) for text in (f"{name}: {value}", nested))

@@ -1,9 +1,6 @@
-"""Unpacks a release from this repository's history, and runs programs on its code."""
+"""Unpacks a release from this repository's history."""
 
-import json
-import os
 import subprocess
-import sys
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -31,10 +28,3 @@ def unpack(version, directory):
     archive = subprocess.check_output(["git", "archive", COMMITS[version]], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", directory], input=archive, check=True)
     return directory
-
-
-def ask(source, *arguments):
-    """Run Python with the packages of an unpacked release, and return the JSON that it prints."""
-    path = os.pathsep.join(map(str, (source, source / "testing", *source.glob("plugins/*"))))
-    environment = {**os.environ, "PYTHONPATH": path}
-    return json.loads(subprocess.check_output([sys.executable, "-P", *arguments], env=environment))

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.example_plugins import TEST_RUNS, environment_with, run_example_tests
-from tests.released.sources import ask, unpack
+from tests.released.programs import ask
+from tests.released.sources import unpack
 
 WRITE_PROJECT = """
 import json, sys

@@ -3,7 +3,8 @@
 import pytest
 
 from tests.released import route_table
-from tests.released.sources import LAST_RELEASE, ask, unpack
+from tests.released.programs import ask
+from tests.released.sources import LAST_RELEASE, unpack
 
 
 @pytest.mark.integration

@@ -28,13 +28,12 @@ def test_the_entry_point_registers_the_vpn_network_plugin() -> None:
     assert offers == [("vpn", VpnNetwork, {"settings": VpnSettings, "section": "p2p.vpn", "feature": "overlay"})]
 
 
-def test_the_data_plane_imports_only_three_small_core_modules() -> None:
+def test_the_data_plane_imports_only_two_small_core_modules() -> None:
     source = "import sys, kairos_net_vpn.dataplane.__main__; print(*sys.modules)"
     loaded = subprocess.run([sys.executable, "-c", source], check=True, capture_output=True, text=True).stdout.split()
     assert not {"pydantic", "asyncio", "logging", "pyroute2", "pathlib"} & set(loaded)
     core = {name for name in loaded if name.startswith("kairos_core.")}
     assert core - {"kairos_core.net"} == {
-        "kairos_core.deprecation",
         "kairos_core.net.prefixes",
         "kairos_core.net.rate_limit",
     }

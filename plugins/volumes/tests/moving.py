@@ -48,6 +48,7 @@ class World(KubernetesClient):
         self.volume_of = lambda uid: None
         self.on_request = lambda request: asyncio.sleep(0)
         host = SimpleNamespace(cluster_members=lambda: [OLD, NEW], cluster=SimpleNamespace(generation=2), me=NEW)
+        host.publish = lambda topic, value: None
         host.is_member = lambda peer: True
         host.is_online = lambda peer: peer == host.me.peer or host.is_member(peer)
         self.parts = SimpleNamespace(

@@ -38,6 +38,9 @@ class Site(Cluster):
     async def kairos(self, *arguments):
         return (await self.laptop.machine.run(self.program, *arguments, env=self.environment, timeout=600)).stdout
 
+    async def listed(self, *claim):
+        return json.loads(await self.kairos("volume", "list", *claim, "--json"))
+
     async def run_node(self):
         bridge = (self.program, "bridge", "--config", CONFIG)
         self.laptop.process = await self.laptop.machine.start(*bridge, env=self.environment)
