@@ -52,7 +52,7 @@ WITHOUT_JSON = {
     "writes its JSON to a file": "demo",
     "is a step of kairos deploy, which reads its result": """
         k3s adoption survey, k3s adoption reach, k3s adoption back-up, k3s adoption take-over, k3s adoption confirm,
-        k3s adoption check-hand-back, k3s adoption hand-back, k3s adoption remove-objects
+        k3s adoption agent-token, k3s adoption check-hand-back, k3s adoption hand-back, k3s adoption remove-objects
     """,
     "makes a change, and prints only progress": """
         install, uninstall, deploy, join, revoke, rotate, restore, restart, upgrade agent, upgrade kubernetes,
