@@ -24,6 +24,9 @@ _HARMLESS = frozenset(("nft-missing", "secrets-readable"))
 _MAY_COME_FROM_CLUSTER = frozenset(("k3s-missing", "k0s-missing"))
 """Only the running agent can tell whether its cluster keeps the files of a release."""
 
+_UNCERTAIN = _MAY_COME_FROM_CLUSTER | {"check-failed", "os-version-hidden"}
+"""The problems that `kairos install` reports, although the machine may join."""
+
 
 def find_obstacles(documents: Sequence[Document], state: Path) -> list[Finding]:
     """Check the running machine for an agent with these files and this state directory.
@@ -46,7 +49,7 @@ def find_obstacles(documents: Sequence[Document], state: Path) -> list[Finding]:
 
 def is_certain(obstacle: Finding) -> bool:
     """Return True if the machine cannot work as its files say, and False if it only may not."""
-    return obstacle.verdict is Severity.WRONG and obstacle.code not in (*_MAY_COME_FROM_CLUSTER, "check-failed")
+    return obstacle.verdict is Severity.WRONG and obstacle.code not in _UNCERTAIN
 
 
 def obstacles_among(findings: Iterable[Finding]) -> Iterator[Finding]:

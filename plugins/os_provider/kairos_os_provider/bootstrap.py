@@ -101,9 +101,10 @@ def run_kairos(*arguments: str) -> str:
     """Run a `kairos` command of this installation, and return its output. Raises ConfigError with its error."""
     command = [sys.executable, "-P", "-m", "kairos_app.cli", *arguments]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    output = (done.stderr + done.stdout).strip()
     if done.returncode:
-        raise ConfigError(done.stderr.strip().removeprefix("Error: "))
-    return (done.stderr + done.stdout).strip()
+        raise ConfigError(output.removeprefix("Error: "))
+    return output
 
 
 def _blocks(config: str) -> dict[str, dict[str, Any]]:
