@@ -37,7 +37,8 @@ def register_job(register):
 def tables_in_the_source() -> set[str]:
     """Return the names, or their beginnings, of the nftables tables that a node with k3s can have."""
     packages = [*ROOT.glob("kairos_*"), *ROOT.glob("plugins/*/kairos_*")]
-    files = [file for package in packages if package.name != "kairos_engine_kubeadm" for file in package.rglob("*.py")]
+    others = ("kairos_engine_kubeadm", "kairos_deploy")  # the table in the user data is cloud-init's
+    files = [file for package in packages if package.name not in others for file in package.rglob("*.py")]
     name = re.compile(r'(?:\b(?:inet|ip|ip6|arp|bridge|netdev) |TABLE\w* = ")(kairos_\w+)')
     return {found for file in files for found in name.findall(file.read_text())}
 
