@@ -96,22 +96,22 @@ def test_each_ignores_a_missing_file_of_a_cluster_that_is_not_selected(laptop):
     assert "far" not in done.stderr.replace(str(laptop.home), "")
 
 
-def validate_database(laptop, url):
+def validate_database(laptop, url, code=0):
     file = laptop.add_cluster("kairos", f"  auto: {{ha: {{external_db: '{url}'}}}}\n")
-    return json.loads(laptop.run("validate", file, "--json").stdout)["warnings"]
+    return json.loads(laptop.run("validate", file, "--json", code=code).stdout)
 
 
-def test_a_password_that_cuts_the_databases_url_only_gets_a_warning(today):
-    warnings = str(validate_database(today, "postgres://k3s:winter#rose@db.example/k3s"))
-    assert "percent-encoded" in warnings
-    assert "winter" not in warnings
+def test_a_password_that_cuts_the_databases_url_is_an_error(today):
+    result = validate_database(today, "postgres://k3s:winter#rose@db.example/k3s", code=1)
+    assert "percent-encoded" in str(result["errors"])
+    assert "winter" not in str(result)
 
 
 @pytest.mark.parametrize(
     "url", ["postgres://k3s:winter%23rose%2F@db.example/k3s", "mysql://k3s:winter#rose/@tcp(db.example:3306)/k3s"]
 )
 def test_a_password_that_the_driver_accepts_gets_no_warning(laptop, url):
-    assert "external_db" not in str(validate_database(laptop, url))
+    assert "external_db" not in str(validate_database(laptop, url)["warnings"])
 
 
 def test_the_os_bundle_keeps_the_spelling_of_a_value(today):
