@@ -62,7 +62,7 @@ def test_a_cluster_is_found_and_listed_by_its_name(nas, capsys):
         fetch(nas, preferred="drill")
     with pytest.raises(OperationError, match="one of these: north, south"):
         fetch(nas, name="east")
-    list_outside(Destination(url=str(nas)), as_json=False)
+    list_outside(Destination(url=str(nas)), None, as_json=False)
     assert f"Cluster: north, with machines at {NORTH}\n" in capsys.readouterr().out
 
 
