@@ -140,6 +140,7 @@ def describe_plan(surveys: Mapping[str, Survey]) -> Iterator[str]:
     pause = " The API pauses while a server restarts, so controllers may exit." if len(servers) < 3 else ""
     yield f"Then it restarts k3s once on each machine. That stops no container.{pause}"
     yield "It adds its own objects to the cluster, and gives the cluster's join token to each machine of its network."
+    yield "Unless you turn these off, it backs up volumes, adds .kairos to CoreDNS, and runs DNS and ingress twice."
     yield "Afterwards, do not run k3s' installer, Ansible or k3sup on these machines: they would undo Kairos' settings."
     yield from _warnings(servers)
 

@@ -225,7 +225,9 @@ async def adopt(site, kubectl, servers):
         await sh(first, "systemctl restart k3s")
         await eventually(lambda: kubectl.run("get", "--raw=/readyz"), 120)
     await asyncio.sleep(30)  # k3s deploys its add-ons again
-    restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}}}
+    # Failover and the names would change the replicas and the Corefile of k3s' add-ons. Other tests cover them.
+    without_changes = {"failover": {"enable": False}, "dns": False}
+    restic = {"p2p": {"volumes": {"restic": str(await asyncio.to_thread(fetch_restic))}, **without_changes}}
     for machine in site.machines:
         machine.path("/etc/kairos").mkdir(exist_ok=True)
         machine.path("/etc/kairos/restic.yaml").write_text(yaml.safe_dump(restic))
