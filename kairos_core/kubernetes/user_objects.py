@@ -108,7 +108,8 @@ def _is_known_without_managers(resource: str, metadata: Object) -> bool:
         return True
     if resource == "namespaces" and name in _BUILT_IN_NAMESPACES:
         return True
-    owner: str = (metadata.get("labels") or {}).get(MANAGED_BY, name if is_system else "")
+    labels: dict[str, str] = metadata.get("labels") or {}
+    owner = labels.get(MANAGED_BY, str(name) if is_system else "")
     return _KAIROS.fullmatch(owner) is not None
 
 
