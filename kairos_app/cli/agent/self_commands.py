@@ -15,6 +15,7 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.install import activation
 from kairos_app.install.versions import Versions, home_of, running_tree
 from kairos_core.errors import ControlError, ServiceError
+from kairos_core.system import is_root
 
 _DIRECTORY = click.Path(path_type=Path, file_okay=False, resolve_path=True)
 
@@ -108,7 +109,7 @@ def _versions(directory: Path | None, prefix: Path | None) -> Iterator[tuple[Ver
             "this Kairos was installed with pip or uv, not from an archive. Use pip or uv to upgrade or remove it."
         )
     os.umask(0o022)  # every user may run Kairos
-    prefix = prefix or (Path("/usr/local") if os.geteuid() == 0 else Path.home() / ".local")
+    prefix = prefix or (Path("/usr/local") if is_root() else Path.home() / ".local")
     home = directory or home_of(tree)
     try:
         yield Versions(home, prefix), tree
