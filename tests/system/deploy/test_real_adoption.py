@@ -195,8 +195,10 @@ async def objects_of(kubectl):
     for item in (await kubectl.get(KINDS, "--all-namespaces"))["items"]:
         metadata = item.pop("metadata")
         status = item.pop("status", {})
+        # A kubelet that restarts forgets the address of a pod that has completed.
+        pod_address = status.get("podIP") if status.get("phase") == "Running" else None
         # As the manual says, a Node no longer lists an IPv6 address that k3s has chosen, and no pod uses.
-        lasting = status.get("podIP"), [each for each in status.get("addresses", ()) if ":" not in each["address"]]
+        lasting = pod_address, [each for each in status.get("addresses", ()) if ":" not in each["address"]]
         found[item["kind"], metadata.get("namespace"), metadata["name"]] = (metadata["uid"], item, lasting)
     return found
 
