@@ -315,7 +315,8 @@ async def add_machine_and_upgrade(site, kubectl, older, newer):
     await newer.add_images(new, "kairos-testing", newer.images)
     new.path("/etc/kairos").mkdir(exist_ok=True)
     own = yaml.safe_load(site.machines[0].path("/etc/kairos/restic.yaml").read_text())
-    new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s-agent": newer.sections()["k3s-agent"]}))
+    of_kubelet = newer.sections()["k3s-agent"]  # deploy checks the machine for both roles
+    new.path("/etc/kairos/lab.yaml").write_text(yaml.safe_dump(own | {"k3s": of_kubelet, "k3s-agent": of_kubelet}))
     await run(site, "kairos deploy new")
     assert "::node:" in new.path("/etc/systemd/system/k3s-agent.service.env").read_text()
     if older is not newer:
