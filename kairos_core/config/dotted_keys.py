@@ -26,7 +26,8 @@ def nest_dotted_keys(node: YamlNode, sections: Sections, path: Path = ()) -> tup
         if rest and key in known:
             child = YamlNode({rest: value}, value.mark)
         else:
-            key, child = written, value
+            key = written
+            child = value
         child, found = nest_dotted_keys(child, sections, (*path, key))
         problems += found
         if key in children:

@@ -1,4 +1,4 @@
-"""What the checks before an upgrade get, and what they return."""
+"""The input and the result of the checks before an upgrade."""
 
 from __future__ import annotations
 

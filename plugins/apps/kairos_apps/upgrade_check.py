@@ -60,7 +60,9 @@ def _reported_by_agent(api: str, *, is_public: bool) -> Iterator[str]:
         findings = client.get("doctor")
         machines = client.status()["machines"]
     except ControlError:
-        reports, findings, machines = [], [], []
+        reports = []
+        findings = []
+        machines = []
     yield from (each["host"] for each in reports if is_public_domain(each["host"]))
     yield from (f"the Service {each['subject']}" for each in findings if each["code"] == "service-public")
     masters = (each for each in machines if str(each["role"]).startswith("master"))

@@ -13,7 +13,7 @@ Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor"
 """The things that the operator, or the agent itself, can do on a machine from afar."""
 
 _FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups")
-"""What every agent can do. The agents and commands of 0.8.0 use these features only if `accepts` names them."""
+"""The features of every agent. The agents and commands of 0.8.0 use them only if `accepts` names them."""
 
 
 class FleetSettings(Settings):

@@ -53,7 +53,7 @@ async def deploy_application(site, host):
     node = await site.add("node")
     hosting = await Hosting.start(site.lab)
     public = await hosting.add_public_device(node)
-    stranger = await hosting.add_server("stranger")
+    outsider = await hosting.add_server("outsider")
     if IS_REAL:
         distribution = await distribution_with_addons()
         await site.install_kubernetes(distribution)
@@ -72,9 +72,9 @@ async def deploy_application(site, host):
     else:
         status = json.loads((await node.run("/usr/local/bin/kairos", "status", "--json")).stdout)
         await serve_like_service_lb(node, status["me"]["address"], ingress)
-    await eventually(lambda: stranger.run("sh", "-c", request(public.ipv4, host)), TIMEOUT)
+    await eventually(lambda: outsider.run("sh", "-c", request(public.ipv4, host)), TIMEOUT)
     await eventually(lambda: site.sh(f"kairos open | grep {host}"), TIMEOUT)
-    return public.ipv4, stranger
+    return public.ipv4, outsider
 
 
 @asynccontextmanager
@@ -102,7 +102,7 @@ async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site
     await install_on_laptop(site, old)
     settings = "  network_token: $(kairos generate-token --nodes 1)\n  minimum_nodes: 1\n  disable_dht: true"
     await site.sh(f'umask 077; mkdir -p .config/kairos; echo "#cloud-config\np2p:\n{settings}" >{FILE}')
-    public, stranger = await deploy_application(site, "shop.kairos")
+    public, outsider = await deploy_application(site, "shop.kairos")
     [node] = site.machines
     neighbor = await site.lab.add("neighbor")
     starts = await kubernetes_starts(site)
@@ -119,7 +119,7 @@ async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site
         site.file(FILE).write_text(site.file(FILE).read_text().replace("p2p:\n", "p2p:\n  vpn: {firewall: false}\n"))
         await site.sh("kairos deploy --update node")
         assert builds(site) == {site.archive.parent.name}
-        await until_closed(stranger, public, "shop.kairos")
+        await until_closed(outsider, public, "shop.kairos")
 
     assert api_client.is_running
     assert await kubernetes_starts(site) == starts
@@ -128,11 +128,11 @@ async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site
 
 async def test_a_public_site_stays_open_in_an_upgrade_that_the_old_version_starts(site, old):
     await install_on_laptop(site, old)
-    public, stranger = await deploy_application(site, "blog.example.org")
+    public, outsider = await deploy_application(site, "blog.example.org")
     starts = await kubernetes_starts(site)
     upgrade = f"kairos upgrade agent {await copy_to_laptop(site, site.archive)} --yes"
 
-    async with losing_no_request(stranger, request(public, "blog.example.org")):
+    async with losing_no_request(outsider, request(public, "blog.example.org")):
         refused = await site.sh(upgrade, check=False)
         assert refused.code == 1
         assert "close blog.example.org to the internet" in refused.stderr
@@ -145,5 +145,5 @@ async def test_a_public_site_stays_open_in_an_upgrade_that_the_old_version_start
     assert await kubernetes_starts(site) == starts
 
     await site.sh("kairos apply --unset p2p.apps.private --yes")
-    await until_closed(stranger, public, "blog.example.org")
+    await until_closed(outsider, public, "blog.example.org")
     await eventually(lambda: site.sh("kairos doctor | grep -F 'p2p: {apps: {private: false}}'"), 120)
