@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from ipaddress import ip_network
 from typing import Any
 
@@ -12,7 +13,7 @@ import click
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.signing import Signer
-from kairos_core import ConfigError, ControlError, GuestAccess
+from kairos_core import ConfigError, ControlError, GuestAccess, PeerId, read_guests
 from kairos_sdk.overlay.guests import GUESTS_TOPIC, NAME
 
 GUEST = "guest"
@@ -66,11 +67,28 @@ def approving(client: ApiClient, name: str, guest: dict[str, Any] | None) -> Ite
 
 def guests_by_node(client: ApiClient) -> dict[str, list[str]]:
     """Return the names of the guests that each current machine has added, by its peer ID. Raises ControlError."""
+    return {peer: sorted(_names_in(entry)) for peer, entry in _guest_entries(client).items()}
+
+
+def keys_of_guest(client: ApiClient, name: str) -> set[str]:
+    """Return the public keys of the guests with this name, on any node, that nobody has removed."""
+    entries = {peer: entry for peer, entry in _guest_entries(client).items() if isinstance(entry, dict)}
+    lists = (entry.get("dismissed") for entry in entries.values())
+    gone = [item for each in lists if isinstance(each, list) for item in each]
+    keys = set()
+    for peer, entry in entries.items():
+        with suppress(KeyError, TypeError, ValueError):  # it has no such guest, or is malformed
+            key = read_guests(entry)[name]["key"]
+            if b64encode(PeerId.parse(peer).public_key + b64decode(key)).decode() not in gone:
+                keys.add(key)
+    return keys
+
+
+def _guest_entries(client: ApiClient) -> dict[str, Any]:
     try:
-        entries = client.get("ledger", GUESTS_TOPIC)
+        return dict(client.get("ledger", GUESTS_TOPIC))
     except NotFoundError:  # no node has a guest
         return {}
-    return {peer: sorted(_names_in(entry)) for peer, entry in entries.items()}
 
 
 def _names_in(entry: object) -> set[str]:

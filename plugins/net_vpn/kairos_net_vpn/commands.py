@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -11,16 +9,15 @@ from typing import Any
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.api.sessions import sudo_or_own_uid
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, make_stdout_private, print_json, printable
-from kairos_app.cli.progress import WholeSeconds
+from kairos_app.cli.output import format_columns, print_json, say
+from kairos_app.cli.progress import WholeSeconds, confirm, yes_option
 from kairos_core import ControlError, GuestAccess
 from kairos_core.cluster.machine_lookup import MachineNames, match_machines
 from kairos_core.cluster.machine_names import unknown_name_message
-from kairos_core.system.files import open_private
-from kairos_net_vpn.approval import approve_routes, approving
+from kairos_net_vpn.approval import approve_routes, approving, keys_of_guest
+from kairos_net_vpn.guest_output import deliver, private_file
 from kairos_net_vpn.members import wgquick
 from kairos_net_vpn.public_endpoints import parse_public_endpoints, with_public_endpoints
 
@@ -154,6 +151,7 @@ peer.aliases = {"list": "vpn peers"}
 @click.option("--output", type=click.Path(path_type=Path, dir_okay=False), help="Write to this file (mode 0600).")
 @_public_option
 @_via_option
+@yes_option("Replace the key of an existing guest without asking.")
 @api_option
 @json_option
 def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
@@ -168,23 +166,44 @@ def add_peer(  # noqa: PLR0913, PLR0917 - one for each option
     via: str | None,
     api: str | None,
     as_json: bool,
+    yes: bool,
     allow: tuple[str, ...] = (),
     public: tuple[str, ...] = (),
 ) -> None:
-    """Add the guest NAME and print its wg-quick configuration. Run it again to change the key or endpoint."""
+    """Add the guest NAME and print its wg-quick configuration. Run it again to change the key or endpoint.
+
+    With --generate-key, a terminal also shows a QR code for the WireGuard apps.
+    """
     if bool(public_key) is generate_key:
         raise click.UsageError("give either --public-key KEY or --generate-key.")
-    if output is not None and output.exists():
-        raise ControlError(f"{output} already exists. Move it, or choose another --output.")
     endpoints = _public_endpoints(public, api)
     private_key, key = wgquick.generate_key() if generate_key else (None, public_key)
     guest: dict[str, Any] = {"name": name, "key": key, "endpoint": endpoint, "address": address, "keepalive": keepalive}
     guest["routes"] = [route.strip() for route in routes.split(",")] if routes else []
     if allow:
         guest["allow"] = [_with_address(rule, api) for rule in allow]
-    with approving(ApiClient(api), name, guest):
-        answer = ApiClient(api).post({"peer_add": guest, **_via(via)}, "networks", "vpn")
-    _print_config(with_public_endpoints(answer, endpoints), private_key, output, as_json)
+    client = ApiClient(api)
+    client.catch_up()
+    keys = keys_of_guest(client, name)
+    request: dict[str, Any] = {"peer_add": guest, **_via(via)}
+    if keys and key not in keys:
+        question = f"A guest is already named {name}. Replace its key? The device with the old key loses its access."
+        confirm(question, yes=yes, advice="For another device, choose another name. To replace the key, use --yes.")
+        request["replace"] = True
+    with private_file(output) as file:
+        with approving(client, name, guest):
+            answer = with_public_endpoints(client.post(request, "networks", "vpn"), endpoints)
+        try:
+            deliver(answer, private_key, file, as_json)
+        except OSError as error:
+            if not keys:  # otherwise it keeps its address and its rules for the next attempt
+                _remove(client, name, via)
+            result = "It has the new key" if keys else "It was not added"
+            raise ControlError(
+                f"cannot write the configuration of the guest {name}: {error.strerror}. {result}. "
+                "Run the command again, with another place for the output."
+            ) from None
+    _print_rest(answer, output, as_json)
 
 
 @peer.command("show")
@@ -200,7 +219,13 @@ def show_peer(  # noqa: PLR0913, PLR0917 - one for each option
     """Print the current wg-quick configuration of the guest NAME, without its private key."""
     endpoints = _public_endpoints(public, api)
     answer = ApiClient(api).post({"peer_show": {"name": name}, **_via(via)}, "networks", "vpn")
-    _print_config(with_public_endpoints(answer, endpoints), None, output, as_json)
+    answer = with_public_endpoints(answer, endpoints)
+    with private_file(output) as file:
+        try:
+            deliver(answer, None, file, as_json)
+        except OSError as error:
+            raise ControlError(f"cannot write the configuration of the guest {name}: {error.strerror}") from None
+    _print_rest(answer, output, as_json)
 
 
 @peer.command("remove")
@@ -209,9 +234,13 @@ def show_peer(  # noqa: PLR0913, PLR0917 - one for each option
 @api_option
 def remove_peer(name: str, via: str | None, api: str | None) -> None:
     """Remove the guest NAME from all nodes."""
-    with approving(ApiClient(api), name, None):
-        ApiClient(api).post({"peer_remove": {"name": name}, **_via(via)}, "networks", "vpn")
+    _remove(ApiClient(api), name, via)
     click.echo(f"The WireGuard guest {name} is removed.", err=True)
+
+
+def _remove(client: ApiClient, name: str, via: str | None) -> None:
+    with approving(client, name, None):
+        client.post({"peer_remove": {"name": name}, **_via(via)}, "networks", "vpn")
 
 
 def _with_address(rule: str, api: str | None) -> str:
@@ -255,33 +284,11 @@ def _state(api: str | None) -> dict[str, Any]:
     return state
 
 
-def _print_config(answer: dict[str, Any], private_key: str | None, output: Path | None, as_json: bool) -> None:
-    text = wgquick.format_file(answer, private_key)
-    if output is not None:
-        _write(output, text)
-        click.echo(f"The configuration of the WireGuard guest {answer['name']} is in {output}.", err=True)
-    else:
-        make_stdout_private()
-    if as_json:
-        print_json(answer if output is not None else {**answer, "file": text})
-    elif output is None:
-        click.echo(text, nl=False)
+def _print_rest(answer: dict[str, Any], output: Path | None, as_json: bool) -> None:
+    if as_json and output is not None:
+        print_json(answer)
     for warning in answer.get("warnings", {}).values():
-        click.echo(printable(f"Warning: {warning}"), err=True)
-
-
-def _write(output: Path, text: str) -> None:
-    try:
-        descriptor = open_private(output, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
-    except OSError as error:
-        raise ControlError(
-            f"cannot write {output}: {error.strerror}. The guest was added; see: kairos vpn peer show"
-        ) from None
-    with os.fdopen(descriptor, "w") as file:
-        file.write(text)
-        if sys.platform != "win32":
-            with suppress(OSError):  # some file systems have no owners
-                os.fchown(descriptor, sudo_or_own_uid(), -1)
+        say(f"Warning: {warning}")
 
 
 def _pairs(values: dict[str, Any]) -> str:

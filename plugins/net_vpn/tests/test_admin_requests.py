@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import os
 from collections.abc import AsyncIterator
 from ipaddress import IPv4Address, IPv4Network, IPv6Network
-from pathlib import Path
 from typing import Any
 
 import pytest
-from kairos_net_vpn import commands
 from kairos_net_vpn.dataplane.messages import PeerStats, SetPeer, Stats
 from kairos_net_vpn.members import delegation, wgquick
 from kairos_net_vpn.members.admin_requests import AdminRequests, ThisNode
@@ -310,13 +307,31 @@ async def test_a_bridge_without_a_tunnel_manages_the_guests_of_a_node(
         await network.order_unattached(host, {"exit": "stays"})
 
 
-def test_a_guest_file_that_is_written_under_sudo_belongs_to_the_calling_user(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setenv("SUDO_UID", "1234")
-    commands._write(tmp_path / "sam.conf", "text")
-    written = (tmp_path / "sam.conf").stat()
-    assert (written.st_uid, written.st_mode & 0o777) == (os.geteuid() or 1234, 0o600)
+async def test_a_name_gets_another_key_only_on_request(bridge: AdminRequests, ledger: SharedLedger) -> None:
+    await bridge.handle({"via": "stays", "peer_add": {"name": "phone", "key": KEY}})
+    again = {"peer_add": {"name": "phone", "key": OTHER_KEY}}
+    for place in ({}, {"via": "stays"}, {"via": "old"}):
+        with pytest.raises(NetworkError, match="already named 'phone'"):
+            await bridge.handle(again | place)
+    assert (await bridge.handle({"peer_show": {"name": "phone"}}))["key"] == KEY
+    assert (await bridge.handle(again | {"via": "stays", "replace": True}))["key"] == OTHER_KEY
+
+
+async def test_with_the_private_key_the_answer_has_the_file_and_its_qr_code(bridge: AdminRequests) -> None:
+    private, public = wgquick.generate_key()
+    request = {"via": "stays", "peer_add": {"name": "phone", "key": public}}
+    for wrong in (wgquick.generate_key()[0], "x\nPostUp = true", 5):
+        with pytest.raises(NetworkError, match="does not belong"):
+            await bridge.handle(request | {"private_key": wrong})
+    with pytest.raises(NetworkError, match="guests: none"):
+        await bridge.handle({"peer_show": {"name": "phone"}})
+
+    added = await bridge.handle(request | {"private_key": private})
+
+    assert f"PrivateKey = {private}\n" in added["file"]
+    assert added["qr_code"]["image"].startswith("data:image/svg+xml")
+    assert added["qr_code"]["nodes"] == ["stays", "old"]
+    assert await bridge.handle({"peer_show": {"name": "phone"}, "private_key": private}) == added
 
 
 @pytest.mark.parametrize(

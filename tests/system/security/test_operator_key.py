@@ -104,7 +104,7 @@ async def test_the_operator_key_authorizes_administrator_actions(fleet: Fleet) -
     laptop, worker, other = fleet.laptop, fleet.worker, fleet.stolen
     await kairos(worker, "vpn peer add phone --generate-key", 1)
     await kairos(laptop, "vpn peer add phone --generate-key --allow nodes:22")
-    await kairos(laptop, "vpn peer add phone --generate-key")
+    await kairos(laptop, "vpn peer add phone --generate-key --yes")
     await eventually(worker, "kairos vpn peers", "phone may reach: nodes:22")
     await kairos(laptop, "vpn peer remove phone")
     await eventually(worker, "kairos vpn peers", "phone", is_there=False)

@@ -22,7 +22,7 @@ async def test_a_public_endpoint_replaces_the_warning_and_works_from_outside(lab
     node = await add_site(lab, "home")
     node.path("/etc/resolv.conf").write_text("nameserver 127.0.0.9\n")  # a node needs one to serve guests
     await launch([node], Network.new(1), dns=True, minimum_nodes=1, vpn={"port": 7376})
-    add = ("kairos", "vpn", "peer", "add", "phone", "--generate-key", "--keepalive", "5")
+    add = ("kairos", "vpn", "peer", "add", "phone", "--generate-key", "--keepalive", "5", "--yes")
 
     async def warns() -> None:
         if "--public-endpoint" not in (said := (await node.run(*add)).stderr):

@@ -15,6 +15,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any, NoReturn
 
 from kairos_core import Address, GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
+from kairos_net_vpn.members import wgquick
 from kairos_net_vpn.members.delegation import Delegation
 from kairos_sdk.overlay.attachment import PSK_PURPOSE
 from kairos_sdk.overlay.entries import VPN_TOPIC, VpnEntry, parse_entry, read_ip_versions
@@ -67,6 +68,9 @@ class AdminRequests:
 
     On a bridge, a second key `via` selects the node that executes the request. The default is the node that has
     added the guest, or this bridge for a new guest.
+
+    To give a guest's name another key, `peer_add` needs `"replace": true` beside it. With the guest's `private_key`
+    beside the request, the answer also has its `file` and its `qr_code`. Neither field reaches another node.
     """
 
     def __init__(self, host: NetworkHost, node: ThisNode, *, is_port_fixed: bool = False) -> None:
@@ -85,11 +89,33 @@ class AdminRequests:
 
     async def handle(self, request: Mapping[str, Any]) -> dict[str, Any]:
         """Execute a request and return the response. Raises NetworkError."""
-        answer = await self._execute(request)
+        asked = dict(request)
+        private_key = asked.pop("private_key", None)
+        if asked.pop("replace", False) is not True:
+            self._refuse_replacement(asked)
+        if private_key is not None and isinstance(guest := asked.get("peer_add"), Mapping):
+            wgquick.check_key_pair(private_key, guest.get("key"))
+        answer = await self._execute(asked)
         if "nodes" not in answer:
             return answer
+        if private_key is not None:
+            from kairos_net_vpn.members import qr_codes  # noqa: PLC0415 - most networks have no guests
+
+            wgquick.check_key_pair(private_key, answer["key"])
+            answer |= await asyncio.to_thread(qr_codes.file_and_code, answer, private_key)
         await self._wait_for_checks()
         return {**answer, "warnings": self._warnings(answer)}
+
+    def _refuse_replacement(self, request: Mapping[str, Any]) -> None:
+        """Raise NetworkError if a request adds a new key under the name of a guest of any node."""
+        match request:
+            case {"peer_add": {"name": str(name), "key": key}}:
+                found = (each[name] for each in self._admitted().values() if name in each)
+                keys = [base64.b64encode(each.key).decode() for each in found]
+                if keys and key not in keys:
+                    raise NetworkError(
+                        f"a WireGuard guest is already named {name!r}. Choose another name, or remove that guest first"
+                    )
 
     async def _wait_for_checks(self) -> None:
         def is_checking() -> bool:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import base64
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+
+from kairos_core import NetworkError
 
 PLACEHOLDER = "PUT-THE-PRIVATE-KEY-HERE"
 
@@ -15,6 +18,15 @@ def generate_key() -> tuple[str, str]:
     """Return a new X25519 private key and its public key, as base64."""
     private = X25519PrivateKey.generate()
     return _text(private.private_bytes_raw()), _text(private.public_key().public_bytes_raw())
+
+
+def check_key_pair(private_key: object, public_key: object) -> None:
+    """Raise NetworkError unless these are a private key and its public key, as base64."""
+    with suppress(ValueError):
+        private = X25519PrivateKey.from_private_bytes(base64.b64decode(str(private_key), validate=True))
+        if _text(private.public_key().public_bytes_raw()) == public_key:
+            return
+    raise NetworkError("the private key does not belong to the guest's public key")
 
 
 def format_file(answer: Mapping[str, Any], private_key: str | None = None) -> str:
