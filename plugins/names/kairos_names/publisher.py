@@ -32,7 +32,7 @@ from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
 from kairos_names.patterns import PATTERNS, Patterns
-from kairos_names.redirect import PortRedirect, remove_tables
+from kairos_names.redirect import PortRedirect, anycast_server, remove_tables
 from kairos_names.resolved import has_other_dns, routing_domain
 from kairos_names.server import DnsServer
 from kairos_names.server_block import Forwarding, manual_remedy, server_block
@@ -87,7 +87,7 @@ class Publisher:
         targets = (
             ("hosts file", self._write_hosts, "run one agent or bridge with p2p.dns, as root"),
             (_DNS_SERVER, self._listen, "free the port, or set p2p.names.port"),
-            ("DNS port 53", self._redirect_port, "install nftables, or set p2p.names.port: 53"),
+            ("DNS port 53", self._redirect_port, "install nftables"),
             (
                 "names in pods",
                 self._configure_pods,
@@ -157,6 +157,7 @@ class Publisher:
         self._forwarding = Forwarding(
             online=frozenset(servers[peer] for peer in online & servers.keys()),
             masters=frozenset(servers[peer] for peer in online_masters & servers.keys()),
+            anycast=anycast_server(host.vpn_subnet),
             is_starting=bool(self._settings.port) and me.is_in_vpn and me.peer not in servers,
             has_old_master=any("forwards" not in entries.get(peer, {}) for peer in online_masters - {me.peer}),
         )
@@ -186,7 +187,7 @@ class Publisher:
         if isinstance(error, ReadOnlyHostsError):
             remedy = error.remedy
         elif isinstance(error, ManagedCorefileError):
-            remedy = manual_remedy(self._servers)
+            remedy = manual_remedy(self._servers, self._forwarding.anycast)
             if self._coredns.has_lost_block:
                 severity = Severity.WRONG
         return Finding(check, severity, str(error), remedy, kind=_NAMES_NOT_PUBLISHED, subject=check)
@@ -231,15 +232,14 @@ class Publisher:
 
     async def _redirect_port(self) -> None:
         server = self._bound[0] if self._bound else None
-        serves_guests = False
+        is_redirected = False
         self._upstream = find_upstream(
             self._settings.upstream, self._root, {each.address for each in self._host.members()}
         )
         try:
-            is_redirected = await self._redirect.update(self._interface, server)
-            serves_guests = self._upstream is not None and (is_redirected or self._settings.port == DNS_PORT)
+            is_redirected = await self._redirect.update(self._interface, server, self._forwarding.anycast)
         finally:
-            self._serves_guests = serves_guests
+            self._serves_guests = self._upstream is not None and (is_redirected or self._settings.port == DNS_PORT)
             self._announce()
 
     def _announce(self) -> None:
@@ -256,8 +256,8 @@ class Publisher:
 
     async def _configure_pods(self) -> None:
         if kubeconfig := self._host.kubeconfig:
-            block = server_block(self._zone, self._servers)
             forwarding = self._forwarding
+            block = server_block(self._zone, self._servers, forwarding.anycast)
             if _DNS_SERVER in self._findings:
                 forwarding = replace(forwarding, is_starting=False)
             await self._coredns.update(kubeconfig.get_secret_value(), block, self._config_map, forwarding)

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from ipaddress import IPv4Network
 
 import pytest
 from kairos_names.block import block_of, with_block
@@ -16,6 +17,8 @@ from kairos_testing.jobs import FakeJobHost
 from tests.kubernetes.without_tls import api_server
 
 PLAIN = ".:53 {\n    reload\n}\n"
+
+ANYCAST = Address("10.1.0.0", 53)
 
 OF_0_8_0 = [
     "kairos:53 {",
@@ -54,8 +57,13 @@ def test_the_block_has_names_only_if_no_agent_answers_them():
     ],
 )
 def test_the_servers_change_only_if_fewer_than_two_remain_after_a_loss(listed, online, is_kept):
-    present = block_of(with_block(PLAIN.rstrip(), server_block(Zone(), servers(*listed))))
-    assert Forwarding(online=frozenset(servers(*online))).keeps(present) is is_kept
+    present = block_of(with_block(PLAIN.rstrip(), server_block(Zone(), servers(*listed), ANYCAST)))
+    assert Forwarding(online=frozenset(servers(*online)), anycast=ANYCAST).keeps(present) is is_kept
+
+
+def test_the_block_follows_the_anycast_address_into_a_larger_range():
+    forwarding = Forwarding(online=frozenset(servers(1, 2)), anycast=Address("10.0.0.0", 53))
+    assert not forwarding.keeps(server_block(Zone(), servers(1, 2), ANYCAST))
 
 
 def test_a_worker_is_asked_first_only_while_no_master_is_online():
@@ -71,6 +79,7 @@ def node(number, role):
 
 class Master(FakeJobHost):
     me = node(1, Role.MASTER)
+    vpn_subnet = IPv4Network("10.1.0.0/24")
 
     def join(self, member, **entry):
         self.others = [*(each for each in self.others if each.peer != member.peer), member]
@@ -103,18 +112,23 @@ async def master(tmp_path):
 async def test_a_join_leaves_the_corefile_alone_and_a_lost_server_is_replaced(master):
     master.join(node(2, Role.WORKER))
     before = await master.corefile_after_a_pass()
-    assert block_of(before) == server_block(Zone(), servers(1, 2))
+    assert block_of(before) == server_block(Zone(), servers(1, 2), ANYCAST)
     master.join(node(3, Role.WORKER))
     assert await master.corefile_after_a_pass() == before
     master.join(replace(node(2, Role.WORKER), alive=False))
-    assert block_of(await master.corefile_after_a_pass()) == server_block(Zone(), servers(1, 3, 2))
+    assert block_of(await master.corefile_after_a_pass()) == server_block(Zone(), servers(1, 3, 2), ANYCAST)
+
+
+async def test_a_cluster_that_begins_with_one_node_also_asks_the_node_on_which_coredns_runs(master):
+    master.join(master.me, forwards=True)
+    assert "    forward . 10.1.0.1:7353 10.1.0.0:53 {" in block_of(await master.corefile_after_a_pass())
 
 
 async def test_the_block_of_an_old_master_stays_until_that_master_is_upgraded(master):
     master.join(node(2, Role.HA))
     assert block_of(await master.corefile_after_a_pass()) == OF_0_8_0
     master.join(node(2, Role.HA), forwards=True)
-    assert block_of(await master.corefile_after_a_pass()) == server_block(Zone(), servers(1, 2))
+    assert block_of(await master.corefile_after_a_pass()) == server_block(Zone(), servers(1, 2), ANYCAST)
 
 
 async def test_a_restart_of_the_agent_leaves_the_corefile_alone(master):
