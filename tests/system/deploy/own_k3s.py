@@ -72,6 +72,12 @@ async def files_of(machine):
     return (await sh(machine, script)).stdout
 
 
+async def files_after_hand_back(machine):
+    """Like `files_of`, without the one drop-in that a server keeps."""
+    lines = (await files_of(machine)).splitlines(keepends=True)
+    return "".join(line for line in lines if "/10-passwords.conf" not in line)
+
+
 def starts_of(machine):
     return len(machine.path("/var/log/k3s-starts").read_text().splitlines())
 

@@ -13,6 +13,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from tests.samples import read_sample, require_sample
 from tests.system.deploy.own_k3s import (
     TOKEN,
+    files_after_hand_back,
     files_of,
     install_k3s,
     ready_nodes,
@@ -64,7 +65,7 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
         assert reason in (await site.sh(f"kairos deploy --hand-back {host} --yes", check=False)).stderr
 
     print((await site.sh("kairos deploy --hand-back server agent --yes")).stdout)
-    assert [await files_of(each) for each in machines] == files
+    assert [await files_after_hand_back(each) for each in machines] == files
     assert [starts_of(each) for each in machines] == [3, 3]  # without the agent token, and under the unit's own name
     assert not any([await has_kairos(each) for each in machines])
     assert "kairos" not in (await sh(server, "k3s kubectl get configmaps -n kube-system -o json")).stdout
@@ -209,7 +210,7 @@ async def test_both_commands_continue_after_a_kill_at_each_step_and_after_a_powe
     await kill_at(site, hand_back, "stopping the agent", "one +k3s has its own", "objects of Kairos", "Renamed")
     print((await site.sh(hand_back)).stdout)
 
-    assert [await files_of(each) for each in servers] == files
+    assert [await files_after_hand_back(each) for each in servers] == files
     assert not any([await has_kairos(each) for each in servers])
     assert starts_of(one) == 3  # it has dropped the agent token
     assert one.path("/var/lib/rancher/k3s/server/token").read_text() == token

@@ -6,7 +6,15 @@ import pytest
 
 from kairos_testing.kubernetes.kubectl import eventually
 from tests.system.deploy.conftest import K3S, TIMEOUT
-from tests.system.deploy.own_k3s import files_of, ready_nodes, server_and_agent, sh, starts_of, until_ready
+from tests.system.deploy.own_k3s import (
+    files_after_hand_back,
+    files_of,
+    ready_nodes,
+    server_and_agent,
+    sh,
+    starts_of,
+    until_ready,
+)
 from tests.system.deploy.test_adoption import has_kairos
 from tests.system.deploy.test_upgrade_and_return import (
     builds,
@@ -58,7 +66,7 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
     assert await ready_nodes(server) == nodes
 
     await site.sh("kairos deploy --hand-back server agent --yes")
-    assert [await files_of(each) for each in machines] == files
+    assert [await files_after_hand_back(each) for each in machines] == files
     assert not any([await has_kairos(each) for each in machines])
     for each in machines:
         await each.reboot()

@@ -12,6 +12,7 @@ from kairos_engine_k3s.adoption import worker_token
 from kairos_engine_k3s.adoption.plain_files import (
     REPEAT_FIRST_COMMAND,
     is_half_written,
+    passwords_drop_in,
     plan_plain_files,
     write_plain_files,
 )
@@ -55,6 +56,10 @@ async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str
     has_agent_token = state.service == "k3s" and worker_token.is_in_use(disk)
     with datastore_errors("hand k3s back"):
         if record and (is_undo or not record.confirmed or _is_as_adopted(record, disk)):
+            if has_agent_token and not is_undo:
+                # `k3s secrets-encrypt` and `rotate-ca` copy the agent token into the datastore, which then differs from
+                # the file at every start. Source: the callers of `Save` in k3s' pkg/cluster/storage.go.
+                disk.write(passwords_drop_in(record.service, _passwords(record)))
             restarts = has_agent_token or (is_undo and bool(state.files))
             await _return_to_own_files(record, disk, supervisor, restarts=restarts)
             result = f"k3s has its own files again, and runs as {record.service}.service"
@@ -98,9 +103,13 @@ async def _return_to_own_files(record: Record, disk: Disk, supervisor: Superviso
         if path.parent.name.endswith(".service.d"):
             remove_if_empty(path.parent)
     if restarts:
-        with suppress(FileNotFoundError):  # the owner's unit does not do this. See `Launch.passwords`
-            os.utime(disk.path(f"{record.data_directory}/server/cred/passwd"), (0, 0))
+        with suppress(FileNotFoundError):  # an undo leaves no drop-in that does this
+            os.utime(disk.path(_passwords(record)), (0, 0))
     await (supervisor.restart if restarts else supervisor.start)(record.service)
+
+
+def _passwords(record: Record) -> str:
+    return f"{record.data_directory}/server/cred/passwd"
 
 
 def _forget(disk: Disk) -> None:

@@ -139,6 +139,12 @@ def write_plain_files(plain: PlainFiles, disk: Disk) -> None:
         _remove(name, disk)
 
 
+def passwords_drop_in(service: str, passwords: str) -> File:
+    """Return the drop-in that lets a server start although its agent token has changed. See `Launch.passwords`."""
+    text = _PASSWORDS.format(file=json.dumps(passwords))
+    return File(f"{UNITS}/{service}.service.d/10-passwords.conf", text, 0o644)
+
+
 def _remove(name: str, disk: Disk) -> None:
     """`Disk.remove` would put the owner's copy in the file's place."""
     path = disk.path(name)
@@ -212,7 +218,7 @@ def _drop_ins(settings: PlainSettings, disk: Disk) -> Iterator[File]:
     if lines and settings.command.service != launch.service:
         yield File(f"{directory}/{DROP_IN}", lines)
     if launch.is_server and disk.environment().get(AGENT_TOKEN):  # also if it is dropped now
-        yield File(f"{directory}/10-passwords.conf", _PASSWORDS.format(file=json.dumps(launch.passwords)), 0o644)
+        yield passwords_drop_in(settings.command.service, launch.passwords)
     if added := settings.added_variables:
         file = f"{directory}/{_ADDED_VARIABLES}"
         yield File(file, _as_variables(added))

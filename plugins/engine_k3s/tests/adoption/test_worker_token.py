@@ -84,11 +84,9 @@ async def test_a_server_that_drops_the_token_restarts_and_lets_k3s_replace_its_p
     restarts = count_restarts(owned)
     assert "agent-token" not in (await owned.hand_back()).flags
     assert restarts == ["k3s"]
-    if more:
-        assert owned.unit().value("ExecStartPre").endswith('/server/cred/passwd"')
-    else:
-        assert "its own files again" in owned.result
-        assert owned.disk.path(f"{SERVER}/cred/passwd").stat().st_mtime == 0
+    assert ("its own files again" in owned.result) is (not more)
+    # Not only at this start: after `k3s secrets-encrypt`, the datastore has the agent token for good.
+    assert owned.unit().value("ExecStartPre").endswith('/server/cred/passwd"')
 
 
 async def test_a_server_keeps_the_token_if_a_worker_has_no_other(owned):
