@@ -58,15 +58,13 @@ def left_error(mark: Path) -> LeftError:
     return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
 
 
-def no_cluster_error(failures: list[str]) -> AgentError:
-    """Return the error for a computer without an agent or a cluster. `failures` has the endpoints that were tried."""
+def no_cluster_error() -> AgentError:
+    """Return the error for a computer without an agent or a cluster."""
     if missing := next(iter(all_clusters().values()), None):
         return AgentError(str(missing_file_error(missing)), "kairos cluster list")
     return AgentError(
-        "this computer has no cluster yet. To create one, run: kairos deploy USER@HOST. "
-        f"For one that exists, copy /etc/kairos/kairos.yaml from one of its machines to {new_cluster_file()}, and "
-        "run: kairos operator recover. Its outside copy has the file too: kairos init --from DESTINATION "
-        "--same-network. "
-        f"Also, no agent answers at {' or '.join(failures)}. To name another endpoint, use --api.",
+        "this computer has no cluster yet. To create one, run: kairos deploy USER@HOST\n"
+        f"To connect to one, copy /etc/kairos/kairos.yaml from one of its machines to {new_cluster_file()}, "
+        "and run: kairos operator recover",
         "kairos deploy USER@HOST",
     )

@@ -135,3 +135,17 @@ FOR_NODES = frozenset(("demo", "install", "start", "leave", "join", "uninstall",
 
 ALIASES = {"g": "generate-token", "c": "create-config"}
 """Short command names that upstream Kairos accepts."""
+
+HINTS = {
+    **dict.fromkeys(
+        ("reset", "destroy"), "To erase Kairos and Kubernetes on a machine, run there: kairos uninstall --purge"
+    ),
+    **dict.fromkeys(("snapshot", "etcd"), "To take or list backups of the cluster, see: kairos backup --help"),
+    **dict.fromkeys(("get", "describe", "health"), "To see the cluster and its machines, run: kairos status"),
+    **dict.fromkeys(("remove", "rm", "delete"), "To remove a machine that is offline, run: kairos node remove NAME"),
+    "token": "To create a token, run: kairos generate-token",
+    "reboot": "To reboot machines in turns, run: kairos restart --reboot",
+    "rollback": "To undo an upgrade or a change of settings, run: kairos rollout undo",
+    "ssh": "To reach a port of a machine, such as that of SSH, see: kairos forward --help",
+}
+"""The answers to the command names of similar tools, such as kubeadm, k0sctl, talosctl and k3s."""

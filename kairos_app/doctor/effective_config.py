@@ -74,7 +74,10 @@ def _settings(path: tuple[str, ...], value: Any, node: YamlNode | None, *, is_sh
     elif isinstance(value, Mapping) and value:
         for key, member in value.items():
             below = node.children.get(key) if node is not None else None
-            yield from _settings((*path, key), member, below or node, is_shown=is_shown)
+            found = list(_settings((*path, key), member, below or node, is_shown=is_shown))
+            if below is not None and all(each.mark is None for each in found):  # its name alone is a setting
+                yield Setting(f"{name}.{key}", {}, below.mark)
+            yield from found
     elif isinstance(value, tuple | list) and value:
         items = node.value if node is not None and isinstance(node.value, list) else []
         shown = _arguments(value) if path[-1] == "args" else [_shown(name, item, is_shown=is_shown) for item in value]

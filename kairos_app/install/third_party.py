@@ -13,6 +13,7 @@ from importlib.metadata import Distribution, distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
 
+from kairos_app.install.added_plugins import find_plugins
 from kairos_app.install.bundled_plugins import KEPT_PACKAGES, PACKAGES
 from kairos_app.install.plugin_changes import checked_change
 from kairos_app.install.versions import home_of, running_tree
@@ -59,17 +60,20 @@ class PluginEnvironment:
                 _check_extras(sources, found, _versions(self._packages()) | fixed)
         return names
 
-    def remove(self, names: Sequence[str]) -> None:
-        """Uninstall Python packages. Raises PluginError."""
-        removed = set(map(plain, names))
-        _refuse_core(removed)
-        if missing := removed - _versions(self._packages()).keys():
+    def remove(self, words: Sequence[str]) -> list[str]:
+        """Uninstall packages, also by a plugin's short name; return their full names. Raises PluginError."""
+        _refuse_core(map(plain, words))
+        installed = _versions(self._packages()).keys()
+        exact = set(map(plain, words)) & installed
+        removed = exact | find_plugins(word for word in words if plain(word) not in exact)
+        if missing := removed - installed:
             raise PluginError(
                 f"the plugin {min(missing)} is not installed, or is bundled with Kairos. To turn off a bundled plugin, "
                 "list it in p2p.plugins.disabled. To list the plugins, run: kairos plugins list"
             )
         with checked_change(lambda: [each for each in self._packages() if plain(each.name) in removed], self._home):
-            self._pip("uninstall", *(["--yes"] if pip_command() else []), "--", *names)
+            self._pip("uninstall", *(["--yes"] if pip_command() else []), "--", *sorted(removed))
+        return sorted(removed)
 
     def _packages(self) -> Iterable[Distribution]:
         return distributions()

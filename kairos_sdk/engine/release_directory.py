@@ -52,6 +52,7 @@ class Summary:
     architectures: tuple[str, ...]
     images: tuple[str, ...] = ()
     cluster: str | None = None
+    without_plugins: tuple[str, ...] = ()  # their distributions
 
     def to_bytes(self) -> bytes:
         """Return the content of the file SUMMARY."""
@@ -101,6 +102,7 @@ class ReleaseDirectory:
                 architectures=tuple(map(str, saved["architectures"])),
                 images=tuple(map(str, saved["images"])),
                 cluster=saved.get("cluster"),
+                without_plugins=tuple(map(str, saved.get("without_plugins", ()))),
             )
         return None
 

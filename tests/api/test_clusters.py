@@ -96,7 +96,8 @@ def no_agent(tmp_path, monkeypatch):
 def test_a_new_laptop_is_told_how_to_get_a_cluster(directory, no_agent, command):
     result = run(command)
     assert result.exit_code == 1
-    assert all(text in result.output for text in ("kairos deploy USER@HOST", "kairos init --from", str(directory)))
+    assert all(text in result.output for text in ("kairos deploy USER@HOST", "To connect to one", str(directory)))
+    assert ".sock" not in result.output
     assert "kairos start" not in result.output
 
 

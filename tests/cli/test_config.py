@@ -53,6 +53,13 @@ def test_the_config_command_shows_the_file_and_line_of_each_setting(directory: P
     assert "k3s.enabled" not in shown
 
 
+@pytest.mark.parametrize("value", ["", "{}"])
+def test_the_config_command_shows_an_entry_that_has_only_a_name(directory: Path, value: str) -> None:
+    (directory / "3.yaml").write_text(f"k3s:\n  registries:\n    mirrors:\n      docker.io: {value}\n")
+    shown = json.loads(CliRunner().invoke(config, [str(directory), "--json"]).stdout)
+    assert [(each["value"], each["line"]) for each in shown if "mirrors.docker.io" in each["setting"]] == [({}, 4)]
+
+
 @pytest.mark.parametrize("options", [(), ("--json",), ("--all",), ("--all", "--json")])
 def test_the_config_command_prints_no_secrets(directory: Path, options: tuple[str, ...]) -> None:
     result = CliRunner().invoke(config, [str(directory), *options])

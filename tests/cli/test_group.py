@@ -18,7 +18,7 @@ from click.testing import CliRunner, Result
 
 from kairos_app.cli import kairos
 from kairos_app.cli.about.manual import manuals
-from kairos_app.cli.command_table import ALIASES, COMMANDS, SECTIONS
+from kairos_app.cli.command_table import ALIASES, COMMANDS, HINTS, SECTIONS
 from kairos_app.cli.plugins import plugin_commands
 from kairos_app.cli.plugins.plugin_commands import (
     find_plugin_command,
@@ -193,6 +193,33 @@ def test_a_name_that_users_guess_runs_the_command(alias, command) -> None:
     guessed, real = (run(*words.split(), "--help") for words in (alias, command))
     assert guessed.exit_code == 0
     assert guessed.stdout.splitlines()[1:] == real.stdout.splitlines()[1:]
+
+
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("reset", "kairos uninstall --purge"),
+        ("reboot", "kairos restart --reboot"),
+        ("upgrade k3s", "kairos upgrade kubernetes"),
+        ("node rm", "Did you mean 'remove'?"),
+        ("update", "Did you mean 'upgrade'?"),
+        ("kubeconfig", "Did you mean 'get-kubeconfig'?"),
+    ],
+)
+def test_a_command_of_another_tool_leads_to_the_command_for_that_job(guess, advice) -> None:
+    result = run(*guess.split())
+    assert (result.exit_code, advice in result.stderr) == (2, True), result.stderr
+
+
+@pytest.mark.parametrize("guess", ["cordon", "reload", "backup reset"])
+def test_a_name_that_only_looks_similar_is_not_suggested(guess) -> None:
+    assert "Did you mean" not in run(*guess.split()).stderr
+
+
+def test_each_hint_names_a_command_that_exists() -> None:
+    for hint in set(HINTS.values()):
+        words = [word for word in hint.rpartition(": kairos ")[2].split() if word.islower()]
+        assert run(*words, "--help").exit_code == 0, hint
 
 
 def test_node_add_names_the_command_that_adds_a_machine() -> None:

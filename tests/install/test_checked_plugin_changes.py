@@ -66,6 +66,8 @@ def test_a_bad_change_leaves_every_file_as_it_was(tmp_path: Path) -> None:
         done = plugins(*words)
         assert (done.returncode, reason in done.stderr) == (1, True), done.stderr
         assert contents() == working
+    assert plugins("install", wheel(tmp_path, "acme_fan", 1, "import os")).returncode == 0
+    assert plugins("remove", "fan").stdout.startswith("removed the plugins acme-fan.")
 
 
 def test_a_plugin_cannot_be_removed_while_the_configuration_has_its_settings() -> None:

@@ -217,7 +217,8 @@ def _agent(api: str | None) -> list[dict[str, Any]] | Finding:
             raise
         verdict = Severity.NOTE if isinstance(error, LeftError) else Severity.WRONG
         command = sudo_command(error) or (error.remedy if isinstance(error, AgentError) else "kairos start")
-        return Finding("agent", verdict, str(error), Command(command), code="agent-unavailable")
+        message = ". ".join(str(error).splitlines())
+        return Finding("agent", verdict, message, Command(command), code="agent-unavailable")
 
 
 def _cluster_findings(api: str | None, machine: str = "") -> list[dict[str, Any]]:

@@ -123,15 +123,16 @@ def install_plugins(sources: tuple[str, ...], official: bool = False) -> None:
 
 
 @plugins.command("remove")
-@click.argument("distributions", nargs=-1, required=True, metavar="DISTRIBUTION...")
+@click.argument("distributions", nargs=-1, required=True, metavar="NAME...")
 def remove_plugins(distributions: tuple[str, ...]) -> None:
-    """Remove third-party plugins.
+    """Remove plugins from this installation.
 
+    NAME is a plugin's distribution, or the end of that name. For a third-party plugin, it may also be a provider.
     If another plugin or this machine's configuration needs one of them, nothing is changed.
     """
-    plugin_location().remove(distributions)
+    names = plugin_location().remove(distributions)
     outdate_bridges()
-    click.echo(f"removed the plugins {', '.join(distributions)}. Restart the agent to use the change.")
+    click.echo(f"removed the plugins {', '.join(names)}. Restart the agent to use the change.")
 
 
 @plugins.command("new")

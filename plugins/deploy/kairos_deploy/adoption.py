@@ -16,6 +16,7 @@ import click
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import confirm
+from kairos_app.install.added_plugins import find_plugins
 from kairos_core import KairosError
 from kairos_deploy.adoption_plan import Survey, describe_plan, find_conflicts, in_order, role_of
 from kairos_deploy.bridge import Bridge
@@ -51,7 +52,7 @@ class Adoption:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines = list(machines)
         self._options = options
-        self._kairos = KairosSupply(options.release, options.choices.without, scratch)
+        self._kairos = KairosSupply(options.release, find_plugins(options.choices.without), scratch)
         self._surveys: dict[str, Survey] = {}
 
     async def run(self) -> None:

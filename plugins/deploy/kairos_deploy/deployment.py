@@ -16,6 +16,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.plugins.plugin_commands import plugin_command_names
+from kairos_app.install.added_plugins import find_plugins
 from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
@@ -83,7 +84,7 @@ class Deployment:
     def __init__(self, machines: Sequence[Machine], options: Options, scratch: Path) -> None:
         self._machines = machines
         self._options = options
-        self._kairos = KairosSupply(options.release, options.choices.without, scratch)
+        self._kairos = KairosSupply(options.release, find_plugins(options.choices.without), scratch)
         self._inventories: list[object] = []  # of the masters
         self._files: dict[Machine, ConfigFile] = {}  # the cluster's file, as each machine gets it
         self._k3s_choices = options.choices

@@ -15,6 +15,7 @@ import click
 from kairos_app.cli.downloads import announce_download
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import cluster_option
+from kairos_app.install.added_plugins import find_plugins
 from kairos_core import ConfigError, Upgrader, load_engine
 from kairos_core.version import is_older
 from kairos_deploy.archives import checked_release, release_options
@@ -134,7 +135,7 @@ def _fetch(writer: DirectoryWriter, request: Request) -> None:
     was_complete = writer.is_complete
     with download_directory(f"fetch {summary.engine} {summary.version}") as scratch:
         images = ImageFetcher(writer, earlier, summary.architectures, scratch)
-        kairos = KairosSupply(request.release, request.without, scratch)
+        kairos = KairosSupply(request.release, summary.without_plugins, scratch)
         for arch in summary.architectures:
             if request.version or not _has_kubernetes(writer, upgrader, summary.version, arch):
                 source = ReleaseSource(releases.place, scratch, on_download=announce_download, option="--k3s-url")
@@ -180,7 +181,7 @@ def _upgrader_for(request: Request, earlier: Summary | None) -> Upgrader:
 def _plan(
     request: Request, upgrader: Upgrader, releases: ReleaseChooser, earlier: Summary | None, *, is_repair: bool = False
 ) -> Summary:
-    """Return what the directory must have: what is asked for now, for the CPUs and with the images that it had."""
+    """Return what the directory must have: what is asked for now, with the CPUs, images and plugins that it had."""
     architectures = {
         *(ARCHITECTURES[each] for each in request.architectures),
         *(earlier.architectures if earlier else ()),
@@ -207,6 +208,7 @@ def _plan(
         architectures=tuple(sorted(architectures)),
         images=tuple(images),
         cluster=_cluster_of(request.config),
+        without_plugins=tuple(sorted(find_plugins(request.without).union(earlier.without_plugins if earlier else ()))),
     )
 
 

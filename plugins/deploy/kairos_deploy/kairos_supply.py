@@ -9,7 +9,6 @@ from pathlib import Path
 import click
 from packaging.utils import canonicalize_name
 
-from kairos_app.install.added_plugins import find_plugins
 from kairos_core.version import MINIMUM_VERSION, is_older
 from kairos_deploy.archives import Archive, describe_archive, find_archive
 from kairos_deploy.machine import Machine, SelfTestError, raise_for
@@ -21,11 +20,11 @@ from kairos_sdk.host.releases import Release
 
 
 class KairosSupply:
-    """The archives of one deployment. `without` names the plugins that the user leaves out."""
+    """The archives of one deployment. `without` has the distributions that the user leaves out."""
 
     def __init__(self, release: Release | None, without: Collection[str], scratch: Path) -> None:
         self._release = release
-        self._without = find_plugins(without)
+        self._without = without
         self._scratch = scratch
         self._originals: dict[str, Archive] = {}
         self._archives: dict[str, Archive] = {}

@@ -20,6 +20,7 @@ from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices
 from kairos_deploy.processes import DeployError, own_command
+from kairos_deploy.shipping.plugins import Shipment
 from kairos_deploy.ssh import Connection
 
 from kairos_app.cli.token import new_cloud_config
@@ -119,6 +120,19 @@ def test_a_later_run_keeps_the_cpus_and_deletes_nothing(home):
     directory = home.check()
     assert (directory.summary().version, directory.summary().architectures) == (NEW, ("amd64", "arm64"))
     assert {f"{version}/k3s-arm64" for version in (OLD, NEW)} < set(directory.listed)
+
+
+def test_a_later_run_still_leaves_out_a_plugin(home, monkeypatch):
+    dropped = []
+
+    def add_plugins(archive, _, **options):
+        dropped.append(set(options["dropped"]))
+        return Shipment(archive)
+
+    monkeypatch.setattr("kairos_deploy.kairos_supply.add_plugins", add_plugins)  # this release has no packages
+    home.fetch("--arch=amd64", "--without-plugin=dht")
+    home.fetch()
+    assert dropped == [{"kairos-discovery-dht"}] * 2
 
 
 def as_written_by_0_7_0(home):

@@ -16,3 +16,4 @@ _EXAMPLES = examples(
 group = CommandGroup(
     "upgrade", [agent, kubernetes], help="Upgrade all machines of the cluster, in turns.", epilog=_EXAMPLES
 )
+group.hints = dict.fromkeys(("k3s", "k0s", "k8s"), "To upgrade Kubernetes, run: kairos upgrade kubernetes VERSION")
