@@ -138,7 +138,7 @@ async def play_in(  # noqa: PLR0913 - keyword options
         failure = str(error) if isinstance(error, Violation | LabError) else traceback.format_exc()
         world.terminal.note(f"  $ kairos status\n{(await world.terminal.read('status')).rstrip()}")
         if logs is not None:
-            _save_logs(world, logs)
+            save_logs(world, logs)
     finally:
         cpu = _cpu_seconds(world.lab)
         for host in (*world.every_host, *world.neighbours):
@@ -249,7 +249,8 @@ async def _catch_up(world: World, *, ends_halt: bool) -> None:
         await check(world)
 
 
-def _save_logs(world: World, directory: Path) -> None:
+def save_logs(world: World, directory: Path) -> None:
+    """Copy the logs of all machines into a new directory."""
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir(0o700, parents=True)  # the output of some commands is a kubeconfig
     for host in (*world.every_host, *world.guests, *world.neighbours):

@@ -23,6 +23,20 @@ async def replace_key(world: World) -> None:
 
     The key and the secret belong to the token, so a neighbour's machines need the new key too.
     """
+    masters = await world.masters()
+    await switch_to_new_key(world)
+    await _adopt_on(world, masters[0], world.network.operator_key)
+    await switch_laptop(world)
+    said = await perform(world, "operator", "adopt", seconds=_SEAL_TIME)
+    mirror = world.model.definition.mirror
+    for text in ("kairos cluster new-generation --force", f"kairos backup mirror {mirror.url}" if mirror else ""):
+        if text not in said:
+            raise Violation(f"`kairos operator adopt` does not name `{text}`:\n{said}")
+    world.model.undoable.pop("settings", None)  # the last rollout may only have sealed them again
+
+
+async def switch_to_new_key(world: World) -> None:
+    """Create a key, and let all machines trust it."""
     await world.terminal.run("operator", "create", "--replace")
     phrase = world.laptop.machine.path(KEY_FILE).read_text()
     key = Identity(parse_phrase(phrase))
@@ -38,16 +52,14 @@ async def replace_key(world: World) -> None:
         await _require_refusal_for_neighbour(world, masters[0], phrase)
         for host in world.neighbours:
             await _switch(world, host, key.peer_id)
-    await _adopt_on(world, masters[0], phrase)
-    _edit(world.laptop, CLUSTER_FILE, key.peer_id)
-    await _switch(world, world.laptop, key.peer_id)
+
+
+async def switch_laptop(world: World) -> None:
+    """Let the laptop's bridge trust the new key too."""
+    operator = PeerId.parse(world.settings["operator"])
+    _edit(world.laptop, CLUSTER_FILE, operator)
+    await _switch(world, world.laptop, operator)
     await world.until("the laptop reaches a master", world.has_ready_master)
-    said = await perform(world, "operator", "adopt", seconds=_SEAL_TIME)
-    mirror = world.model.definition.mirror
-    for text in ("kairos cluster new-generation --force", f"kairos backup mirror {mirror.url}" if mirror else ""):
-        if text not in said:
-            raise Violation(f"`kairos operator adopt` does not name `{text}`:\n{said}")
-    world.model.undoable.pop("settings", None)  # the last rollout may only have sealed them again
 
 
 async def _switch(world: World, host: Host, operator: PeerId) -> None:

@@ -41,7 +41,7 @@ print(fetch_cluster_file(ClusterFileRequest(destination=destination, endpoint=op
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class _Copy:
+class Copy:
     """A backup in the copy, a claim with its machine and its saved number, and the arguments that name the backup."""
 
     backup: Backup
@@ -58,7 +58,7 @@ class _Copy:
 
 async def restore(world: World) -> None:
     """The cluster goes back to a backup in the copy. If all machines are lost, so does the data of its volume."""
-    copy = await _fill_copy(world)
+    copy = await fill_copy(world)
     if world.random.random() < 0.3:
         await world.refuse("restore", *copy.place, "--backup", "0badc0de", "--yes")
     await world.random.choice([_restore_in_place, _restore_with_old_token, _rebuild])(world, copy)
@@ -66,12 +66,12 @@ async def restore(world: World) -> None:
 
 async def rebuild(world: World) -> None:
     """The laptop and all machines are lost, and the cluster is rebuilt from the copy in a new network."""
-    await _rebuild(world, await _fill_copy(world))
+    await _rebuild(world, await fill_copy(world))
 
 
 async def drill(world: World) -> None:
     """A spare machine on the same LAN rehearses a rebuild, and is used. The step's fault strikes the live cluster."""
-    copy = await _fill_copy(world)
+    copy = await fill_copy(world)
     if world.random.random() < 0.3:
         await world.refuse("restore", *copy.place, *copy.choice, "--drill", "--yes")
     live = await WatchedCluster.of(world)
@@ -91,7 +91,7 @@ async def drill(world: World) -> None:
 
 async def old_machines_return(world: World) -> None:
     """After a rebuild, the old masters start again with their disks. Both clusters take a backup, and copy it."""
-    copy = await _fill_copy(world)
+    copy = await fill_copy(world)
     if world.model.database:  # they would share it, so the rebuild tells the operator to keep them out of it
         await _rebuild(world, copy)
         return
@@ -117,7 +117,7 @@ async def old_machines_return(world: World) -> None:
         await membership.forget(world, host)
 
 
-async def _fill_copy(world: World) -> _Copy:
+async def fill_copy(world: World) -> Copy:
     """Get new backups of the cluster and of a volume into the copy."""
     with world.without_fault():
         claim, host = await volumes.any_volume(world)
@@ -135,10 +135,10 @@ async def _fill_copy(world: World) -> _Copy:
         choice = ["--backup", backup.id]
     place = (await outside_copy.bucket_of(world)).arguments(mirror)
     saved = world.model.volumes[claim].saved
-    return _Copy(backup=backup, mirror=mirror, claim=claim, host=host, saved=saved, place=place, choice=choice)
+    return Copy(backup=backup, mirror=mirror, claim=claim, host=host, saved=saved, place=place, choice=choice)
 
 
-async def _restore_in_place(world: World, copy: _Copy) -> None:
+async def _restore_in_place(world: World, copy: Copy) -> None:
     written = volumes.write_number(world, copy.claim, copy.host)
     target = world.random.choice(await world.masters())
     copy = replace(copy, choice=["--backup", copy.backup.id])  # without it, a running cluster keeps its objects
@@ -147,7 +147,7 @@ async def _restore_in_place(world: World, copy: _Copy) -> None:
     await volumes.require_data(world, copy.claim, written)
 
 
-async def _restore_with_old_token(world: World, copy: _Copy) -> None:
+async def _restore_with_old_token(world: World, copy: Copy) -> None:
     lost = list(world.hosts.values())
     target = await backups.start_again(world, copy.backup)
     (await outside_copy.bucket_of(world)).begin_network(left_behind=())
@@ -159,11 +159,18 @@ async def _restore_with_old_token(world: World, copy: _Copy) -> None:
     await volumes.require_data(world, copy.claim, copy.saved)
 
 
-async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) -> None:
+async def _rebuild(world: World, copy: Copy, survivors: Sequence[Host] = ()) -> None:
     """Lose the laptop and all machines, and rebuild the cluster in a new network. `survivors` keep their disks."""
-    model = world.model
+    masters = await start_in_new_network(world, copy, survivors)
+    began = time.time()
+    await perform(world, *copy.command(masters[0]), seconds=_REBUILD_TIME, needs=world.live)
+    await require_rebuilt(world, copy, masters, since=began)
+
+
+async def start_in_new_network(world: World, copy: Copy, survivors: Sequence[Host] = ()) -> list[Host]:
+    """Lose the laptop and all machines, and install others. Return those that a rebuild must make masters."""
     masters = len(await world.masters())
-    masters = masters if masters >= 3 or model.database else 1
+    masters = masters if masters >= 3 or world.model.database else 1
     lost = [host for host in world.hosts.values() if host not in survivors]
     await membership.switch_off(world, *world.hosts.values())
     for host in lost:
@@ -176,16 +183,19 @@ async def _rebuild(world: World, copy: _Copy, survivors: Sequence[Host] = ()) ->
     hosts = lost[:count] if world.random.random() < 0.5 else []
     hosts += [await membership.new_host(world) for _ in range(count - len(hosts))]
     await _form_new_network(world, copy, hosts)
-    began = time.time()
-    words = copy.command(hosts[0])
-    await perform(world, *words, seconds=_REBUILD_TIME, needs=hosts)
-    await backups.require_restored(world, copy.backup, *hosts[:masters])
+    return hosts[:masters]
+
+
+async def require_rebuilt(world: World, copy: Copy, masters: Sequence[Host], *, since: float) -> None:
+    """Record a rebuild that began at the Unix time `since`, and wait until all is back. Raises Violation."""
+    model = world.model
+    await backups.require_restored(world, copy.backup, *masters)
     model.define(replace(model.definition, mirror=await _continued(world, copy.mirror)))
     model.backups.clear()  # the restore of one would be another rebuild
     for image in model.images.values():  # so that the operator does not push it again
-        image.holders = frozenset(host.disk for host in hosts)
+        image.holders = frozenset(host.disk for host in world.live)
     await volumes.require_data(world, copy.claim, copy.saved)
-    await notifications.require_new_senders(world, since=began)
+    await notifications.require_new_senders(world, since=since)
 
 
 async def _continued(world: World, mirror: Mirror) -> Mirror:
@@ -200,7 +210,7 @@ async def _continued(world: World, mirror: Mirror) -> Mirror:
     return replace(mirror, writer=(await world.until("a machine continues the copy", writers))[0].disk)
 
 
-async def _form_new_network(world: World, copy: _Copy, hosts: Sequence[Host]) -> None:
+async def _form_new_network(world: World, copy: Copy, hosts: Sequence[Host]) -> None:
     """Make a file from the copy on a new laptop, and let blank machines form an empty cluster with its token."""
     await membership.blank_laptop(world)
     world.terminal.note(f"  on a new laptop: $ kairos init --from {' '.join(copy.place)}")
@@ -240,7 +250,7 @@ async def _second_world(world: World) -> World:
     return second
 
 
-async def _rehearse(world: World, rehearsal: World, copy: _Copy) -> None:
+async def _rehearse(world: World, rehearsal: World, copy: Copy) -> None:
     spare = await membership.new_host(rehearsal)
     (await outside_copy.bucket_of(world)).readers.update(map(_address, rehearsal.every_host))
     await _form_new_network(rehearsal, copy, [spare])
@@ -269,7 +279,7 @@ async def _rehearse(world: World, rehearsal: World, copy: _Copy) -> None:
     await used.require_unchanged()
 
 
-async def _rehearse_without_database(rehearsal: World, copy: _Copy, spare: Host) -> None:
+async def _rehearse_without_database(rehearsal: World, copy: Copy, spare: Host) -> None:
     output = await rehearsal.terminal.run(*copy.command(spare), "--drill")
     await asyncio.sleep(SIDE_BY_SIDE)
     if rehearsal.engine.starts(spare.machine) or "Not tested: the database" not in output:

@@ -145,12 +145,13 @@ async def any_volume(world: World) -> tuple[str, Host]:
         await check(world)
     [worker] = await membership.ensure_workers(world, 1)
     if not world.model.contents.claims:
-        await _create(world, world.random.choice([worker, *world.live]))
+        await create(world, world.random.choice([worker, *world.live]))
     claim = min(world.model.contents.claims)
     return claim, world.hosts[(await world.volumes())[claim].node]
 
 
-async def _create(world: World, host: Host) -> None:
+async def create(world: World, host: Host) -> str:
+    """Return a new claim on a machine, which has a backup and an export."""
     model = world.model
     name = f"data-{world.number()}"
     claim = f"default/{name}"
@@ -165,6 +166,7 @@ async def _create(world: World, host: Host) -> None:
     model.contents = replace(model.contents, claims=model.contents.claims | {claim})
     await write_and_back_up(world, claim, host)
     await _export(world, claim)
+    return claim
 
 
 def write_number(world: World, claim: str, host: Host) -> int:

@@ -26,7 +26,7 @@ _COMMITS = re.compile(r"(^|;)\s*(commit|vacuum)\b", re.IGNORECASE)
 _OFF = 0
 _NORMAL = 1
 
-_flock = fcntl.flock
+real_flock = fcntl.flock
 _connect = sqlite3.connect
 
 
@@ -44,7 +44,7 @@ class _FileLock:
         self._forget()
         with suppress(OSError):
             if real.fstat(self._descriptor).st_ino == self._inode:  # otherwise the number belongs to another file
-                _flock(self._descriptor, fcntl.LOCK_UN)
+                real_flock(self._descriptor, fcntl.LOCK_UN)
 
     def _forget(self) -> None:
         self._process.resources.pop(self, None)
@@ -55,7 +55,7 @@ def _lock(file: Any, operation: int) -> None:
     descriptor = file if isinstance(file, int) else file.fileno()
     while True:
         try:
-            _flock(descriptor, operation | fcntl.LOCK_NB)
+            real_flock(descriptor, operation | fcntl.LOCK_NB)
         except BlockingIOError:
             if operation & fcntl.LOCK_NB:
                 raise

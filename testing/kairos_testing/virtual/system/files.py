@@ -74,7 +74,8 @@ def resolve(path: Any) -> Any:
     return root + (text if text.startswith("/") else f"/{text}")
 
 
-def _unresolve(path: Any) -> Any:
+def unresolve(path: Any) -> Any:
+    """Return the path by which the running process knows a real one."""
     if not isinstance(path, str) or not path.startswith(disks.directory):
         return path
     root = kernel.process.computer.root
@@ -89,9 +90,9 @@ def _call(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> Any
         return function(*arguments, **keywords)
     except OSError as error:
         if error.filename is not None:
-            error.filename = _unresolve(error.filename)
+            error.filename = unresolve(error.filename)
         if error.filename2 is not None:
-            error.filename2 = _unresolve(error.filename2)
+            error.filename2 = unresolve(error.filename2)
         raise
 
 
@@ -154,7 +155,7 @@ def _virtual(status: os.stat_result) -> os.stat_result:
 def _check_space(path: Any) -> None:
     computer = kernel.process.computer
     if computer.full and str(path).removeprefix(computer.root).startswith(computer.full):
-        raise os_error(errno.ENOSPC, _unresolve(path))
+        raise os_error(errno.ENOSPC, unresolve(path))
 
 
 def _reading(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -321,7 +322,7 @@ def install() -> None:
         lstat=lambda *arguments, **keywords: _virtual(lstat(*arguments, **keywords)),
         fstat=lambda descriptor: _virtual(real.fstat(descriptor)),
         listdir=lambda path=".": sorted(listdir(path)),
-        readlink=lambda path, **keywords: _unresolve(readlink(path, **keywords)),
+        readlink=lambda path, **keywords: unresolve(readlink(path, **keywords)),
         scandir=_Listing,
         mkdir=_changing_directory(_make_directory),
         chmod=_reading(_change_mode),

@@ -23,7 +23,7 @@ from kairos_testing.virtual.system.kernel import replace
 _STATX_BTIME = 0x800
 _BTIME_OFFSET = 80
 
-_libc = ctypes.CDLL(None)
+libc = ctypes.CDLL(None)
 
 
 class _Libc:
@@ -33,7 +33,7 @@ class _Libc:
         pass
 
     def memfd_create(self, name: bytes, flags: int) -> int:
-        return int(_libc.memfd_create(name, flags))
+        return int(libc.memfd_create(name, flags))
 
     def syncfs(self, descriptor: int) -> int:
         wait_for_disk()
