@@ -41,6 +41,7 @@ class ConfigSummary:
     awaits_restore: bool = False  # Kubernetes starts only when that copy is restored
     proxy_variables: tuple[str, ...] = field(default=(), repr=False)  # NAME=VALUE for p2p.proxy, with its password
     has_relays: bool = False  # p2p.relays is not empty
+    has_local_files: bool = False  # an entry of p2p.files has a source
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -73,4 +74,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         awaits_restore=terms.awaits_restore,
         proxy_variables=tuple(f"{name}={value}" for name, value in proxy_environment(p2p).items()),
         has_relays=bool(p2p.relays),
+        has_local_files=any(each.source for each in p2p.files),
     )

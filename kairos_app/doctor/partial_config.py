@@ -11,7 +11,9 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.doctor.effective_config import Setting, effective_settings
+from kairos_app.doctor.local_files import with_content
 from kairos_app.doctor.plugin_settings import PluginProblems, check_plugin_settings
+from kairos_core.config import machine_files
 from kairos_core.config.introspection import select
 from kairos_core.config.key_paths import has_named_entries
 from kairos_core.config.misplaced_keys import ignored_keys
@@ -46,6 +48,8 @@ def read_partial_config(
 
     `engine` names the Kubernetes engine of the machines that get the file. Another engine's block causes a warning.
     With `allow_missing_plugins`, so does the section of a plugin that is not installed here.
+
+    Each entry of `p2p.files` is a setting of its own, with its path as a third key, and with the content of its source.
     """
     documents = _over_own_files(file, engine if engine in ENGINE_BLOCKS else "")
     plugins = load_plugins()
@@ -64,6 +68,8 @@ def read_partial_config(
         if node.value in (None, {}):
             if has_named_entries(path[:-1], sections):
                 found[path] = SettingText("{}", "{}")
+        elif path == machine_files.KEY and config.p2p:
+            found |= {(*path, each.path): _file_text(with_content(each, file)) for each in config.p2p.files}
         elif path[0] in blocks:
             found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
         else:
@@ -114,6 +120,11 @@ def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:
     plugins = {"plugins": {"engine": engine}} if engine else {}
     own = {"p2p": {"network_token": format_token(new_token(secrets.choice)), **plugins}}
     return [("the machine's own files", json.dumps(own)), *read_documents([file])]
+
+
+def _file_text(file: machine_files.MachineFile) -> SettingText:
+    entry = {"path": file.path, "content": file.text, "permissions": f"{file.mode:04o}"}
+    return SettingText(dump_line(entry), file.summary)
 
 
 def _as_yaml(node: YamlNode) -> str:

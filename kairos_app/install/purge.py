@@ -15,6 +15,7 @@ from kairos_core.agent.state_files import DEFAULT_STATE, PURGING, agent_files, r
 from kairos_core.errors import KairosError, ServiceError
 from kairos_core.interfaces import Engine, Network
 from kairos_core.registry.builtin_names import SAVED_CONFIG_DIRECTORY
+from kairos_core.runtime.written_files import WrittenFiles
 from kairos_core.system.trees import delete_trees, explain_failure
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
@@ -48,6 +49,8 @@ async def remove_all(remains: Leftovers) -> list[str]:
         if remains.engine is not None:
             has_run = await remains.engine.service() is not None
             is_foreign = await remains.engine.foreign_kubernetes() is not None
+            if not is_foreign:  # after a hand-back, Kubernetes still needs them
+                await asyncio.to_thread(WrittenFiles(remains.state).converge, ())
             await remains.engine.remove()
             done += ["kept the Kubernetes that Kairos did not set up, and its data"] if is_foreign else []
             done += ["removed Kubernetes and its data"] if has_run else []

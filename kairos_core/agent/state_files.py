@@ -48,6 +48,7 @@ _FILES = (
     "inherited-guests",
     "working-arguments.json",
     "rejected-arguments.json",
+    "written-files.json",
     f"orders-{_NETWORK}",
     f"operators-{_NETWORK}",
     f"roll-{_NETWORK}",

@@ -12,6 +12,7 @@ from ipaddress import IPv4Network
 from typing import Any
 
 from kairos_core.config.certificates import PemCertificates
+from kairos_core.config.machine_files import MachineFiles
 from kairos_core.config.values import (
     DEFAULT_TUNNEL,
     ElasticIp,
@@ -176,6 +177,7 @@ class P2P(Settings):
         default=(), description="Relays (HOST:PORT) for nodes that cannot connect directly (extension)."
     )
     proxy: Proxy = setting(default_factory=Proxy, description="The HTTP proxy of the nodes (extension).")
+    files: MachineFiles = setting(default=(), description="Text files to put on the machine (extension).")
     site: OptionalText = setting(
         default=None, description="This node's location, as one word; masters are chosen from one site (extension)."
     )

@@ -5,15 +5,19 @@ from __future__ import annotations
 import hashlib
 import json
 import logging
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+from kairos_core.config.machine_files import MachineFile, last_by_path
 from kairos_core.host.damaged_files import read_json
 from kairos_core.host.files import write_whole
 from kairos_core.settings import SecretStr
 
 logger = logging.getLogger(__name__)
+
+_BEFORE_FILES = "\0files"
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +38,24 @@ class Rejected:
 
     digest: str
     error: str
+
+
+def with_files(arguments: SecretStr, files: Sequence[MachineFile]) -> SecretStr:
+    """Add the files of `p2p.files` to an engine's arguments, so that they are saved and taken back together."""
+    if not files:
+        return arguments
+    entries = [[each.path, each.text, each.source, each.permissions] for each in last_by_path(files).values()]
+    return SecretStr(f"{arguments.get_secret_value()}{_BEFORE_FILES}{json.dumps(entries)}")
+
+
+def split_files(arguments: SecretStr) -> tuple[SecretStr, tuple[MachineFile, ...]]:
+    """Return the engine's arguments and the files in a result of `with_files`."""
+    own, _, entries = arguments.get_secret_value().partition(_BEFORE_FILES)
+    files = tuple(
+        MachineFile(path=path, content=None if source else SecretStr(text), source=source, permissions=permissions)
+        for path, text, source, permissions in json.loads(entries or "[]")
+    )
+    return SecretStr(own), files
 
 
 def digest_of(arguments: SecretStr) -> str:

@@ -6,12 +6,14 @@ import asyncio
 import hashlib
 import json
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-from kairos_core.interfaces.restart_gate import RESTART_GATE
+from kairos_core.errors import EngineError
+from kairos_core.interfaces.restart_gate import RESTART_GATE, RestartGate
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.definition import MARK, File
 from kairos_sdk.service.installed_files import Disk
+from kairos_sdk.service.named_files import named_in
 from kairos_sdk.service.supervisor import Supervisor
 
 __all__ = ["WantedService", "converge_service"]
@@ -25,6 +27,9 @@ class WantedService:
     restart. `has_news` forces a restart even if no file has changed. `compared`, if given, is used instead of
     `read_at_start` to decide on a restart: the same files, without the parts that vary on their own.
     `removed_at_restart` lists files that the service writes at each start, and that must not remain from its last run.
+
+    A change in `p2p.files` restarts the service if the file or its directory is named in `read_at_start`, or in
+    `also_reads`: further paths that the service reads when it starts, or texts with such paths.
     """
 
     name: str
@@ -32,6 +37,7 @@ class WantedService:
     read_later: tuple[File, ...] = ()
     compared: tuple[File, ...] | None = None
     removed_at_restart: tuple[str, ...] = ()
+    also_reads: tuple[str, ...] = field(default=(), repr=False)
     has_news: bool = False
     data_directory: str
     kubeconfig: str = ""
@@ -49,12 +55,13 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
     before = await asyncio.to_thread(disk.state)
     if await asyncio.to_thread(_was_replaced, disk, wanted.read_at_start, before.files):
         before = await finish_in_thread(disk.remember, running="")  # it may run from the other program's files
-    whole = _digest(wanted.read_at_start)
-    digest = whole if wanted.compared is None else _digest(wanted.compared)
+    gate = RESTART_GATE.get()
+    named = _named_files(wanted, gate) if gate else []
+    whole = _digest((*wanted.read_at_start, *named))
+    digest = whole if wanted.compared is None else _digest((*wanted.compared, *named))
     # A service that was started before `compared` was set has the digest of the complete files.
     is_current = before.running in (digest, whole)
     is_optional = before.service == wanted.name and bool(before.running) and not wanted.has_news
-    gate = RESTART_GATE.get()
     if gate and gate.is_closed and is_optional and not is_current and await supervisor.is_running(wanted.name):
         gate.has_postponed = True
         await supervisor.start(wanted.name)  # a new agent must still supervise the service
@@ -77,6 +84,16 @@ async def converge_service(supervisor: Supervisor, disk: Disk, wanted: WantedSer
         await supervisor.restart(wanted.name)
     if before.running != digest:
         await finish_in_thread(disk.remember, running=digest)
+
+
+def _named_files(wanted: WantedService, gate: RestartGate) -> list[File]:
+    """Return those of `p2p.files` that the service reads when it starts. Raises EngineError for one of its own."""
+    own = {file.path for file in (*wanted.read_at_start, *wanted.read_later)}
+    for file in gate.files:
+        if file.path in own:
+            raise EngineError(f"Kairos writes {file.path} by itself. Remove it from p2p.files.")
+    texts = (*(file.content for file in wanted.read_at_start), *wanted.also_reads)
+    return named_in(texts, gate.files, wanted.data_directory)
 
 
 def _was_replaced(disk: Disk, files: Sequence[File], written: Sequence[str]) -> bool:

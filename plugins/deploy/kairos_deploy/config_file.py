@@ -12,6 +12,7 @@ import yaml
 from kairos_app.api.clusters import new_cluster_file
 from kairos_app.cli.token import token_for_nodes
 from kairos_app.doctor.config_summary import ConfigSummary, summarize_config
+from kairos_app.doctor.local_files import with_local_files
 from kairos_core import ConfigError
 from kairos_core.host.files import read_text_file, write_whole
 from kairos_core.yaml.verbatim import load_verbatim
@@ -35,17 +36,25 @@ def default_path() -> Path:
 
 @dataclass(frozen=True, slots=True)
 class ConfigFile:
-    """A valid configuration file. Its text contains the network token."""
+    """A valid configuration file. Its text contains the network token.
+
+    `written` is the text as the user has it. In `text`, which the machines get, local files are included.
+    """
 
     path: Path
     text: str = field(repr=False)
     summary: ConfigSummary
+    written: str = field(repr=False)
 
     @classmethod
     def parse(cls, path: Path, text: str) -> ConfigFile:
         """Validate the text of a file. Raises ConfigError."""
         text = text if text.endswith("\n") else f"{text}\n"
-        return cls(path, text, summarize_config([(str(path), text)]))
+        summary = summarize_config([(str(path), text)])
+        if not summary.has_local_files:
+            return cls(path, text, summary, text)
+        complete = with_local_files(text, path)
+        return cls(path, complete, summarize_config([(str(path), complete)]), text)
 
     @classmethod
     def read(cls, path: Path) -> ConfigFile | None:
@@ -77,7 +86,7 @@ class ConfigFile:
         target = self.path.resolve()
         try:
             target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-            (write_whole if replace else create_file)(target, self.text.encode())
+            (write_whole if replace else create_file)(target, self.written.encode())
         except OSError as error:
             raise ConfigError(f"cannot write {self.path}: {error.strerror}. Name another file with --config.") from None
         if replace:
@@ -103,7 +112,7 @@ class ConfigFile:
             line = found[0].replace(found[2], token_for_nodes(found[2], nodes))
             return f"{line}\n{indent}{START_ALONE}\n{indent}minimum_nodes: 1" if nodes == 1 else line
 
-        text = re.sub(rf"(?m)^ +(?:minimum_nodes:.*|{re.escape(START_ALONE)}.*)\n", "", self.text)
+        text = re.sub(rf"(?m)^ +(?:minimum_nodes:.*|{re.escape(START_ALONE)}.*)\n", "", self.written)
         text = re.sub(r"(?<=quorum for --nodes )\d+", str(nodes), text)
         with suppress(ConfigError):
             changed = ConfigFile.parse(self.path, _TOKEN.sub(rewrite, text))
@@ -117,15 +126,16 @@ class ConfigFile:
     def with_k3s_version(self, version: str) -> ConfigFile:
         """Return a copy that sets `k3s.install.version` and no release channel. Keeps comments. Raises ConfigError."""
         line = f"version: {version}"
+        written = self.written
         edits = (
-            re.sub(r"(?m)^( +)channel:.*$", rf"\g<1>{line}", self.text, count=1),
-            re.sub(r"(?ms)^(k3s:.*?^ +install: *(?:#[^\n]*)?\n)( +)", rf"\g<1>\g<2>{line}\n\g<2>", self.text, count=1),
-            re.sub(r"(?m)^(k3s: *(?:#.*)?\n)( +)", rf"\g<1>\g<2>install:\n\g<2>  {line}\n\g<2>", self.text, count=1),
-            f"{self.text}\nk3s:\n  install:\n    {line}\n",
+            re.sub(r"(?m)^( +)channel:.*$", rf"\g<1>{line}", written, count=1),
+            re.sub(r"(?ms)^(k3s:.*?^ +install: *(?:#[^\n]*)?\n)( +)", rf"\g<1>\g<2>{line}\n\g<2>", written, count=1),
+            re.sub(r"(?m)^(k3s: *(?:#.*)?\n)( +)", rf"\g<1>\g<2>install:\n\g<2>  {line}\n\g<2>", written, count=1),
+            f"{written}\nk3s:\n  install:\n    {line}\n",
         )
         for text in edits:
             try:
-                expected = load_verbatim(self.text)
+                expected = load_verbatim(written)
                 install = expected.setdefault("k3s", {}).setdefault("install", {})
                 install.pop("channel", None)
                 install["version"] = version

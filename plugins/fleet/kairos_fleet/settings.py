@@ -12,8 +12,11 @@ NAME = "fleet"
 Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor", "certificates"]
 """The things that the operator, or the agent itself, can do on a machine from afar."""
 
-_FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups")
-"""The features of every agent. The agents and commands of 0.8.0 use them only if `accepts` names them."""
+FILES = "files"
+"""The feature of an agent that knows `p2p.files`, and fetches the masters' files. 0.8.0 lacks it."""
+
+_FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups", FILES)
+"""The features of every agent. Other agents and commands use them only if `accepts` names them."""
 
 
 class FleetSettings(Settings):

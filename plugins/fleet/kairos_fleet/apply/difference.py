@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import Any, TypeAlias
 
 from kairos_app.doctor.partial_config import SettingText, combined_list
-from kairos_fleet.apply.layers import Key, Values
+from kairos_fleet.apply.layers import Key, Values, file_path
 
 OwnValues: TypeAlias = Mapping[str, Any]
 """What a machine's own files set, by name, as `kairos config` shows it."""
@@ -17,7 +17,7 @@ OwnValues: TypeAlias = Mapping[str, Any]
 
 def depends_on_own_files(old: Values, new: Values) -> bool:
     """Return True if a machine's own files affect the result: a list is added to theirs, or a setting is removed."""
-    return any(key not in new or _is_list(new[key]) for key in _changed(old, new))
+    return any(key not in new or _is_list(new[key]) for key in _changed(old, new) if not file_path(key))
 
 
 def describe_difference(old: Values, new: Values, own: OwnValues | None = MappingProxyType({})) -> tuple[str, ...]:
@@ -26,6 +26,9 @@ def describe_difference(old: Values, new: Values, own: OwnValues | None = Mappin
     for key in _changed(old, new):
         name = ".".join(key)
         theirs = (own or {}).get(name)
+        if key not in new and file_path(key):
+            lines.append(f"- {name}: {old[key].shown} (deleted, unless somebody has changed it)")
+            continue
         if key not in new:
             value = "" if theirs is None else f": {_text(theirs)}"
             lines.append(f"- {name}: {old[key].shown} (the machine's own files decide again{value})")

@@ -10,6 +10,7 @@ from typing import Any
 from kairos_core import ControlError
 from kairos_fleet.apply.difference import OwnValues, depends_on_own_files, describe_difference
 from kairos_fleet.apply.layers import Values
+from kairos_fleet.cli.apply_files import replaced_files, require_support
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.rollout.planning import Machine
 
@@ -23,11 +24,16 @@ PATIENCE = 30.0
 def plan_changes(
     remote: RemoteClient, values: Mapping[Machine, tuple[Values, Values]]
 ) -> dict[Machine, tuple[str, ...]]:
-    """Return the lines of the plan for each machine. `values` has its applied settings before and after the change."""
+    """Return the lines of the plan for each machine. `values` has its applied settings before and after the change.
+
+    Raises OperationError if a machine cannot take its files.
+    """
+    require_support(values)
 
     def lines(machine: Machine) -> tuple[str, ...]:
         old, new = values[machine]
-        return describe_difference(old, new, _own_values(remote, machine) if depends_on_own_files(old, new) else {})
+        own = _own_values(remote, machine) if depends_on_own_files(old, new) else {}
+        return (*describe_difference(old, new, own), *replaced_files(remote, machine, old, new))
 
     with ThreadPoolExecutor(PARALLEL) as pool:
         return dict(zip(values, pool.map(lines, values), strict=True))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from base64 import b64decode
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from contextlib import closing, suppress
 from itertools import islice
 from typing import Any
@@ -65,6 +65,12 @@ class RemoteClient:
         if not is_valid or len(found) > MAX_SETTINGS:
             raise OperationError("the remote machine's answer is not valid")
         return {name: _bounded(value) for name, value in found}
+
+    def foreign_files(self, machine: Machine, paths: Sequence[str]) -> list[str]:
+        """Return those of the paths at which a machine has a file that is not from Kairos."""
+        with closing(self._items(machine, Query(subject="files", paths=paths))) as items:
+            found = list(islice(items, len(paths)))
+        return [path for path in paths if path in found]
 
     def result(self, machine: Machine, query: Query) -> dict[str, Any]:
         """Return the answer to a query that has a single result."""

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass
 
@@ -39,12 +40,13 @@ class Query:
     """A request for a machine's log, findings, support bundle or own settings.
 
     `subject` is "agent" or "engine" for a log, "doctor" for the findings, "bundle", or "settings". Those in `REPAIRS`
-    are the steps of `kairos cluster defragment`.
+    are the steps of `kairos cluster defragment`. "files" asks which of the `paths` have files that are not from Kairos.
     """
 
     subject: str
     lines: int = 0
     follow: bool = False
+    paths: Sequence[str] = ()
 
     @property
     def abilities(self) -> tuple[str, ...]:
@@ -56,20 +58,24 @@ class Query:
 
     def encode(self) -> str:
         """Return the text that is signed and sent."""
-        return json.dumps(asdict(self))
+        fields = asdict(self)
+        if not self.paths:
+            del fields["paths"]  # 0.8.0 refuses a query with this field
+        return json.dumps(fields)
 
     @classmethod
     def decode(cls, text: str) -> Query:
         """Parse a request for logs or findings from the text that `encode` returns. Raises OperationError."""
         with suppress(TypeError, ValueError):
             query = cls(**json.loads(text))
-            if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and type(query.follow) is bool:
+            has_valid_options = type(query.follow) is bool and all(isinstance(each, str) for each in query.paths)
+            if query.subject in _ABILITIES and query.lines in range(MAX_LINES + 1) and has_valid_options:
                 return query
         raise OperationError("the machine's version of Kairos does not know this request. Upgrade its agent")
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}
-_ABILITIES["settings"] = ("settings",)
+_ABILITIES |= dict.fromkeys(("settings", "files"), ("settings",))
 _ABILITIES |= dict.fromkeys(REPAIRS, ("restart",))  # etcd pauses, as in a restart
 _DESCRIPTIONS = {
     "agent": "the agent's log",
@@ -77,6 +83,7 @@ _DESCRIPTIONS = {
     "doctor": "the findings of kairos doctor",
     "bundle": "a support bundle",
     "settings": "the settings in this machine's own files",
+    "files": "which files p2p.files would replace",
     "etcd-shrink": "the size of etcd after defragmenting it",
     "etcd-disarm": "the size of etcd after ending its alarm",
 }

@@ -15,6 +15,7 @@ from typing import Any
 
 from kairos_app.doctor.agent_log import agent_log
 from kairos_core import JobHost
+from kairos_core.runtime.written_files import WrittenFiles
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.service.supervisor import complete_program
@@ -40,6 +41,8 @@ def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
     """Yield the requested log lines or settings, or the findings and then chunks of a bundle. Raises KairosError."""
     if query.subject == "settings":
         return _own_settings(host)
+    if query.subject == "files":
+        return _foreign_files(host, query)
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
 
 
@@ -66,6 +69,13 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
     if service is None:
         raise OperationError("Kubernetes is not installed on the machine")
     return service.log(query.lines, follow=query.follow)
+
+
+async def _foreign_files(host: JobHost, query: Query) -> AsyncGenerator[str, None]:
+    written = WrittenFiles(host.state_directory)
+    for path in query.paths:
+        if await asyncio.to_thread(written.is_foreign, path):
+            yield path
 
 
 async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
