@@ -10,6 +10,7 @@ from enum import StrEnum
 from typing import Any
 from urllib.parse import unquote
 
+from kairos_core.interfaces.changes import Change, MachineChange
 from kairos_core.model import Role
 from kairos_core.settings import SecretStr
 
@@ -78,6 +79,17 @@ class ClusterSettings(ABC):
 
         The keys are the dotted paths of lists and single values. Needs no installed engine.
         """
+
+    def changes(self, change: MachineChange) -> Sequence[Change] | None:
+        """Return what each changed setting takes, or None if the engine cannot tell. No I/O.
+
+        Leave out a setting that the machine's Kubernetes does not depend on. Needs no installed engine.
+        """
+        return None
+
+    def is_read_by_workers(self, name: str) -> bool:
+        """Return True if workers get this setting from a master when they start, so they restart after it changes."""
+        return False
 
     def show(self, name: str, value: SecretStr) -> str | None:
         """Return `ClusterSetting.shown` for a saved value, or None to keep the saved text. No I/O.

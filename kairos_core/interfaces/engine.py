@@ -16,8 +16,10 @@ from kairos_core.model import Address, EngineStatus, Finding, Inbound, NodePlan,
 if TYPE_CHECKING:
     from kairos_core.interfaces.backup_test import BackupTest
     from kairos_core.interfaces.certificates import Certificates
+    from kairos_core.interfaces.changes import Change
     from kairos_core.interfaces.cluster_settings import ClusterSettings
     from kairos_core.interfaces.drainer import Drainer
+    from kairos_core.interfaces.secrets_encryption import SecretsEncryption
     from kairos_core.settings import SecretStr
 
 
@@ -190,6 +192,17 @@ class Engine(ABC):
 
         They may have been saved before the agent restarted.
         """
+
+    async def pending_changes(self, plan: NodePlan) -> Sequence[Change]:
+        """Return what the user's settings would change in the installed Kubernetes. Raises EngineError.
+
+        The node keeps its previous `arguments` if a change is refused, and takes a backup first if one needs that.
+        """
+        return ()
+
+    def secrets_encryption(self) -> SecretsEncryption | None:
+        """Return the object that encrypts the Secrets of an existing cluster, or None if the engine cannot."""
+        return None
 
     def certificates(self) -> Certificates | None:
         """Return the object that reads and renews this machine's certificates, or None if the engine cannot."""

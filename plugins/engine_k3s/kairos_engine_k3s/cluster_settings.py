@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from kairos_core import EngineError, Role, SecretStr
+from kairos_core.interfaces.changes import Change, Effect, MachineChange
 from kairos_core.interfaces.cluster_settings import (
     EXTERNAL_DB,
     ClusterSetting,
@@ -23,7 +24,8 @@ from kairos_core.interfaces.cluster_settings import (
 )
 from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
-from kairos_engine_k3s.launch import DATA_DIRECTORY
+from kairos_engine_k3s.effects import ENCRYPTION, FIXED, effect_of, flag_changes, setting_changes
+from kairos_engine_k3s.launch import DATA_DIRECTORY, Launch
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
@@ -56,21 +58,15 @@ _SHARED = re.compile(
 """k3s does not compare these flags between servers, but the cluster behaves differently without them."""
 
 _SCOPES = {
-    "--cluster-cidr": SettingScope.CREATION,
-    "--cluster-dns": SettingScope.CREATION,
-    "--cluster-domain": SettingScope.CREATION,
-    _DATABASE: SettingScope.CREATION,
-    "--service-cidr": SettingScope.CREATION,
-    "--kube-apiserver-arg=etcd-prefix": SettingScope.CREATION,
-    "--kube-apiserver-arg=etcd-servers": SettingScope.CREATION,
-    "--kube-apiserver-arg=service-cluster-ip-range": SettingScope.CREATION,
+    **dict.fromkeys((*FIXED, _DATABASE), SettingScope.CREATION),
     "--kube-apiserver-arg=encryption-provider-config": SettingScope.PERMANENT,
-    "--secrets-encryption": SettingScope.PERMANENT,
+    ENCRYPTION: SettingScope.PERMANENT,
     "--secrets-encryption-provider": SettingScope.PERMANENT,
     "--kubelet-arg=node-labels": SettingScope.REGISTRATION,
     "--kubelet-arg=register-with-taints": SettingScope.REGISTRATION,
     "--node-taint": SettingScope.REGISTRATION,
 }
+_LASTING = (SettingScope.CREATION, SettingScope.PERMANENT)
 _DEFAULTS = {
     "--cluster-cidr": "10.42.0.0/16",
     "--cluster-dns": "10.43.0.10",
@@ -137,17 +133,25 @@ class K3sClusterSettings(ClusterSettings):
         return self._settings(_by_name([Argument("secrets-encryption")]), Role.MASTER)
 
     def among(self, values: Mapping[str, Any]) -> Sequence[ClusterSetting]:
-        variables = {
-            path.removeprefix("k3s.env."): str(value) for path, value in values.items() if path.startswith("k3s.env.")
-        }
-        registry = values.get("k3s.embedded_registry") is True
-        implied = _implied(variables, str(values.get(EXTERNAL_DB) or ""), registry=registry)
-        masters = _by_name([*implied, *_parsed(values.get("k3s.args"))])
+        masters = _by_name(_flags_among(values, is_master=True))
         workers = self._settings(_by_name(_parsed(values.get("k3s-agent.args"))), Role.WORKER)
         return [
             *self._settings(masters, Role.MASTER),
             *(each for each in workers if each.scope is SettingScope.REGISTRATION),
         ]
+
+    def changes(self, change: MachineChange) -> Sequence[Change]:
+        before = _values(_flags_among(change.before, is_master=change.is_master))
+        after = _values(_flags_among(change.after, is_master=change.is_master))
+        if change.is_master:
+            inherited = {name: shown for name, shown in change.shared.items() if name not in before}
+            before = inherited | before
+            lasting = {name: value for name, value in before.items() if _scope(name) in _LASTING}
+            after = inherited | lasting | after
+        return [*_flag_changes(before, after, change.version), *setting_changes(change)]
+
+    def is_read_by_workers(self, name: str) -> bool:
+        return effect_of(name) is Effect.RESTART_ALL
 
     def inherit(self, values: Mapping[str, SecretStr]) -> None:
         self._inherited = {
@@ -209,6 +213,17 @@ def files_of(arguments: Iterable[Argument]) -> tuple[str, ...]:
     return tuple(path for path in paths if not _MADE_BY_K3S.fullmatch(path))
 
 
+def changes_of_own_flags(running: Sequence[str], launch: Launch, version: str) -> list[Change]:
+    """Return what the user's flags would change in a server that was started with the arguments `running`."""
+
+    def values(words: Iterable[str]) -> dict[str, str]:
+        return _values(each for each in _parsed([*map(shlex.quote, words)]) if each.name)
+
+    own = values(launch.users_flags)
+    changes = _flag_changes(values((*launch.configured, *running)), values(launch.effective), version)
+    return [each for each in changes if each.name in own]
+
+
 def in_running_order(arguments: Sequence[str], inherited: Sequence[str], running: Sequence[str]) -> tuple[str, ...]:
     """Give inherited arguments the place and spelling that they have in the running k3s, to avoid a restart."""
     result = list(arguments)
@@ -232,6 +247,35 @@ def _parsed(items: Any) -> tuple[Argument, ...]:
         raise EngineError(
             "an argument of k3s has a quote that is not closed. Fix k3s.args or k3s-agent.args."
         ) from None
+
+
+def _flags_among(values: Mapping[str, Any], *, is_master: bool) -> list[Argument]:
+    """Return the flags that a part of a cloud-config gives to a master or a worker."""
+    if not is_master:
+        return list(_parsed(values.get("k3s-agent.args")))
+    variables = {
+        path.removeprefix("k3s.env."): str(value) for path, value in values.items() if path.startswith("k3s.env.")
+    }
+    registry = values.get("k3s.embedded_registry") is True
+    implied = _implied(variables, str(values.get(EXTERNAL_DB) or ""), registry=registry)
+    return [*implied, *_parsed(values.get("k3s.args"))]
+
+
+def _values(arguments: Iterable[Argument]) -> dict[str, str]:
+    """Return the value of each flag by its name. Each label and taint has a name of its own."""
+    found = _by_name(arguments, also=("node-label", "node-taint")).items()
+    # A flag that is not known to be a switch may have no value either.
+    return {
+        name: "true" if given[0].name in _ITEMS or given[-1] == Argument(given[-1].name) else _text(given)
+        for name, given in found
+    }
+
+
+def _flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterable[Change]:
+    def without_defaults(values: Mapping[str, str]) -> dict[str, str]:
+        return {name: text for name, text in values.items() if text != _default(name)}
+
+    return flag_changes(without_defaults(before), without_defaults(after), version)
 
 
 def _implied(variables: Mapping[str, str], external_db: str, *, registry: bool) -> list[Argument]:
@@ -258,13 +302,13 @@ def _option(argument: Argument) -> tuple[str, str]:
     return argument.name, argument.value or ""
 
 
-def _by_name(arguments: Iterable[Argument]) -> dict[str, list[Argument]]:
-    """Group flags by setting. Of a flag that takes one value, the last one counts."""
+def _by_name(arguments: Iterable[Argument], also: Sequence[str] = ()) -> dict[str, list[Argument]]:
+    """Group flags by setting. Of a flag that takes one value, the last one counts. `also` are treated like `_ITEMS`."""
     found: dict[str, list[Argument]] = {}
     for argument in (part for each in arguments for part in _parts(each)):
         name = _DATABASE if argument.name == _EXTERNAL_DB else f"--{argument.name}"
         is_repeatable = argument.name in _LISTS
-        if argument.name in _ITEMS:
+        if argument.name in (*_ITEMS, *also):
             name = str(argument)
         elif argument.name.endswith("-arg"):
             name = f"{name}={_option(argument)[0]}"
@@ -291,5 +335,12 @@ def _shown(arguments: Sequence[Argument]) -> str:
 def _is_default(name: str, arguments: Sequence[Argument]) -> bool:
     if arguments[0].name in _ITEMS:
         return False
-    text = ",".join(_option(argument)[1] for argument in arguments)
-    return text == _DEFAULTS.get(name, "false" if arguments[0].name in SWITCHES else "")
+    return _text(arguments) == _default(name)
+
+
+def _text(arguments: Sequence[Argument]) -> str:
+    return ",".join(_option(argument)[1] for argument in arguments)
+
+
+def _default(name: str) -> str:
+    return _DEFAULTS.get(name, "false" if name.removeprefix("--") in SWITCHES else "")

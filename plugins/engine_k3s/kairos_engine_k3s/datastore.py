@@ -203,7 +203,7 @@ class K3sDatastore(Datastore):
         snapshots = argument_value(launch.effective, "etcd-snapshot-dir") or ""
         server = ServerDirectory(self._disk, launch.data_directory, snapshots)
         async with server.replacement(files_of(parse_arguments(map(shlex.quote, launch.effective)))):
-            await fill_server(files, server, self._isolated(launch))
+            await fill_server(files, server, self._isolated(launch), launch)
             revision = files.exported_revision
             if files.kind == "sqlite" and launch.has_etcd:
                 try:

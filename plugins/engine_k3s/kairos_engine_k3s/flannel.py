@@ -64,6 +64,16 @@ def runs_flannel(disk: Disk, launch: Launch) -> bool:
     return not launch.has_custom_cni and bool(_read(disk, f"{launch.data_directory}/{BACKEND}"))
 
 
+def backend_and_ranges(disk: Disk, launch: Launch) -> tuple[str, list[str]]:
+    """Return the backend that k3s has last configured, as flannel names it, and the ranges of all pods. "" if none."""
+    text = _read(disk, f"{launch.data_directory}/{BACKEND}")
+    if (backend := _backend(text)) is None:
+        return "", []
+    settings = json.loads(text)
+    families = (("EnableIPv4", "Network"), ("EnableIPv6", "IPv6Network"))
+    return backend, [str(settings.get(key)) for switch, key in families if settings.get(switch)]
+
+
 def carrier_of(launch: Launch, attachment: Attachment) -> str:
     """Return a sentence that says how pod traffic reaches other nodes.
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineError
+from kairos_core.interfaces.changes import Change
 from kairos_core.version import is_older, version_numbers
 from kairos_engine_k3s.binary import (
     MISSING,
@@ -24,7 +25,8 @@ from kairos_engine_k3s.binary import (
     put_program,
     remove_partial_downloads,
 )
-from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, VERSION_SETTING
+from kairos_engine_k3s.effects import version_change
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, NEVER_READY, VERSION_SETTING
 from kairos_engine_k3s.release import (
     CHANNELS,
     RELEASES,
@@ -62,8 +64,9 @@ class Installer:
     """Installs k3s, and its images for air-gapped machines.
 
     Without `install.version` an installed k3s is kept, whatever its version: channels change, and restarting the agent
-    must not upgrade a node. A k3s that another tool has upgraded is kept until `install.version` changes, because an
-    older one may not open its data. After `kairos upgrade kubernetes`, the settings no longer choose the version.
+    must not upgrade a node. A k3s that another tool has upgraded is kept, because an older one may not open its data.
+    Once k3s has been ready, a new `install.version` replaces nothing: only `kairos upgrade kubernetes` keeps the order
+    of the machines, and takes a backup.
     """
 
     def __init__(
@@ -81,6 +84,7 @@ class Installer:
         self._machine = platform.machine()
         self._assets = assets_of(self._machine)
         self.progress: Progress | None = None  # set during a download
+        self._may_be_new = True
         self._refused: dict[str, tuple[float, str]] = {}  # rejected source -> (next attempt, reason)
 
     @cached_property
@@ -94,9 +98,21 @@ class Installer:
         """Return the version that `provide_program` will provide, if that is known. Raises EngineError."""
         if ordered := self.upgrader.ordered:
             return installed or ordered
-        if installed and self._is_unasked_downgrade(installed):
+        if installed and (self._is_setting_late() or self._is_unasked_downgrade(installed)):
             return installed
-        return self._install.version or installed
+        return self._pinned_version() or installed
+
+    async def refused_change(self) -> list[Change]:
+        """Return the refusal of an `install.version` that has changed too late, if it has. Raises EngineError."""
+        if await asyncio.to_thread(self._is_setting_late) and (installed := await self.upgrader.installed()):
+            return list(version_change(self._install.version, installed))
+        return []
+
+    async def note_ready(self) -> None:
+        """Record that k3s has been ready. Raises EngineError."""
+        if self._may_be_new:
+            await asyncio.to_thread(self._disk.remove, NEVER_READY)
+            self._may_be_new = False
 
     async def check_etcd(self) -> None:
         """Raise EngineError if `install.version` would bring an etcd that must not get this machine's data."""
@@ -117,9 +133,12 @@ class Installer:
         A k3s that is too old is neither installed nor started for the first time. One that has run keeps running.
         """
         program = await self._find_or_install()
-        if not await asyncio.to_thread(self.has_run) and (problem := version_problem(await program_version(program))):
-            raise EngineError(f"{problem}, which {program} is. To fix it: {REPLACE_OLD}.")
-        if self._disk.read(VERSION_SETTING) != self._install.version:
+        if not await asyncio.to_thread(self.has_run):
+            if problem := version_problem(await program_version(program)):
+                raise EngineError(f"{problem}, which {program} is. To fix it: {REPLACE_OLD}.")
+            await finish_in_thread(self._disk.write, File(NEVER_READY, ""))
+            self._may_be_new = True
+        if self._disk.read(VERSION_SETTING) != self._install.version and not await self.refused_change():
             with suppress(EngineError):  # a full disk must not stop k3s
                 await finish_in_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
         return program
@@ -130,12 +149,12 @@ class Installer:
         install = self._install
         found = await asyncio.to_thread(find_program, self._disk.root)
         if ordered := self.upgrader.ordered:
-            if install.version not in ("", ordered):
-                _log.warning("k3s.install.version is ignored, because an upgrade has installed %s", ordered)
             if found is None:
                 await self.upgrader.switch(ordered)
             return found or str(self._disk.path(PROGRAM))
-        pinned = version_numbers(install.version)
+        if found is not None and await asyncio.to_thread(self._is_setting_late):
+            return found
+        pinned = version_numbers(self._pinned_version())
         of_masters = version_numbers(self.upgrader.cluster_version)
         if pinned and of_masters and pinned[:2] > of_masters[:2]:
             raise EngineError(
@@ -146,7 +165,7 @@ class Installer:
             return found
         if found is None and install.source is None and not install.is_download:
             raise EngineError(MISSING)
-        _refuse_old(install.version, "which k3s.install.version names")
+        _refuse_old(self._pinned_version(), "which k3s.install.version names")
         source = await asyncio.to_thread(program_in, install.source, self._assets)
         if source is not None:
             return await self._copied(source)
@@ -174,6 +193,16 @@ class Installer:
         if has_upgrade_images or further or (await asyncio.to_thread(disk.state)).images:
             await asyncio.to_thread(airgap.enable_import_cache, data_directory, disk)
 
+    def _is_setting_late(self) -> bool:
+        """Return True if `install.version` has got a new value since k3s was ready. Raises EngineError."""
+        is_new = bool(self._install.version) and self._disk.read(VERSION_SETTING) != self._install.version
+        return is_new and self.has_run() and not self._disk.path(NEVER_READY).exists()
+
+    def _pinned_version(self) -> str:
+        """Return the value of `install.version` that counts if k3s is missing. Raises EngineError."""
+        earlier = self._disk.read(VERSION_SETTING) if self._is_setting_late() else ""
+        return earlier or self._install.version
+
     def _is_unasked_downgrade(self, installed: str) -> bool:
         """Return True if k3s is newer than `install.version`, and the operator has not changed that setting since."""
         if not is_older(self._install.version, installed):
@@ -181,9 +210,7 @@ class Installer:
         applied = self._disk.read(VERSION_SETTING)
         if applied is not None:
             return applied == self._install.version
-        # Without a record, this k3s may still have run, as under another tool. The masters may run it too.
-        has_run = bool(self._disk.state().service) or self._disk.path(f"{DATA_DIRECTORY}/server/db").exists()
-        return has_run or installed == self.upgrader.cluster_version
+        return installed == self.upgrader.cluster_version
 
     async def _is_wanted(self, found: str) -> bool:
         """Return True if the installed k3s stays. Raises EngineError if it should be replaced, but may not be."""
@@ -203,10 +230,10 @@ class Installer:
         draft = self._disk.path(PROGRAM).with_name(".k3s.new")
         with self._with_backoff(await asyncio.to_thread(_signature, source)):
             await in_thread(lambda stopped: copy_verified(source, draft, self._assets, stopped))
-            return await self._put(draft, self._install.version, str(source))
+            return await self._put(draft, self._pinned_version(), str(source))
 
     async def _downloaded(self) -> str:
-        version = self._install.version or self._cluster_version() or await in_thread(self._channel_version)
+        version = self._pinned_version() or self._cluster_version() or await in_thread(self._channel_version)
         _refuse_old(version, "which the masters or the channel have")
         url = asset_url(self._install.url or RELEASES, version, self._assets.program)
         draft = self._disk.path(PROGRAM).with_name(f".k3s.{version}.part")

@@ -79,6 +79,9 @@ USERS_FLAGS = f"{HOME.state}/users-flags.json"
 VERSION_SETTING = f"{HOME.state}/version-setting"
 """The value of `k3s.install.version` that was last applied. It shows whether the operator has changed the setting."""
 
+NEVER_READY = f"{HOME.state}/never-ready"
+"""Exists from the installation until k3s is ready for the first time. Only then can a setting change its version."""
+
 ADOPTION_BACKUP = "before-kairos-"
 """How the backup of `kairos deploy --adopt` is named in the data directory. The time follows."""
 

@@ -20,7 +20,9 @@ from secrets import token_hex
 from kairos_core import EngineError
 from kairos_engine_k3s.arguments import SNAPSHOT_ALIASES, as_in_config
 from kairos_engine_k3s.configuration import configured_keys
+from kairos_engine_k3s.encryption import prevent_own_key
 from kairos_engine_k3s.isolated import IsolatedServer
+from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
 from kairos_engine_k3s.settings import ServerSettings
 from kairos_sdk.datastore.files import SnapshotFiles
@@ -127,9 +129,10 @@ async def _is_saved_late(find: Callable[[], list[Path]]) -> bool:
     return False
 
 
-async def fill_server(files: SnapshotFiles, server: ServerDirectory, k3s: IsolatedServer) -> None:
+async def fill_server(files: SnapshotFiles, server: ServerDirectory, k3s: IsolatedServer, launch: Launch) -> None:
     """Write a snapshot into an empty server directory. Raises EngineError, OSError, ValueError."""
     await finish_in_thread(_export_keys, files, server.path)
+    await finish_in_thread(prevent_own_key, server.disk, launch)  # the snapshot may be older than the flag
     if files.kind == "sqlite":
         await files.export_data(server.path / SQLITE)
     elif files.kind == "etcd":

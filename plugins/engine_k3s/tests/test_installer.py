@@ -367,6 +367,23 @@ async def test_a_changed_setting_takes_k3s_back_even_after_a_failed_download(
     assert Path(await made(disk, releases, version=OLD).provide_program()).read_bytes() == script(OLD)
 
 
+@pytest.mark.parametrize(("first", "second"), [(OLD, NEW), (NEW, OLD)])
+async def test_a_changed_setting_does_not_replace_a_k3s_that_has_been_ready(
+    first: str, second: str, disk: Disk, releases: Releases
+) -> None:
+    installer = made(disk, releases, version=first)
+    await installer.provide_program()
+    disk.remember(service="k3s")
+    await installer.note_ready()
+    installer = made(disk, releases, version=second)
+    for _ in range(2):
+        assert Path(await installer.provide_program()).read_bytes() == script(first)
+        assert [each.name for each in await installer.refused_change()] == ["k3s.install.version"]
+        disk.path(PROGRAM).unlink()
+    there(disk, second)
+    assert await installer.refused_change() == []
+
+
 async def test_a_k3s_that_another_tool_has_downgraded_is_replaced(disk: Disk, releases: Releases) -> None:
     await made(disk, releases, version=NEW).provide_program()
     there(disk, OLD)

@@ -1,4 +1,4 @@
-"""The commands of the fake `k3s`: server, agent, token rotate, etcd-snapshot, kubectl and --version."""
+"""The command line of the fake `k3s`."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ _USAGE = """NAME:
 USAGE:
    k3s server|agent [OPTIONS]
    k3s token rotate [--token TOKEN] [--new-token TOKEN]
+   k3s secrets-encrypt rotate-keys [--data-dir DIRECTORY] [--server URL]
    k3s etcd-snapshot save [--data-dir DIRECTORY] [--etcd-snapshot-dir DIRECTORY] [--name NAME] [--etcd-server URL]
    k3s kubectl get nodes [-o json|wide|name] | drain NAME | delete node NAME | get --raw PATH
    k3s kubectl create -f FILE | get KIND [NAME] | label KIND NAME KEY=VALUE | delete KIND NAME
@@ -30,7 +31,11 @@ VERSION:
    {version}
 """
 _HELP = frozenset(("--help", "-h"))
-_SUBCOMMANDS: dict[tuple[str, ...], str] = {("token", "rotate"): "rotate", ("etcd-snapshot", "save"): "snapshot"}
+_SUBCOMMANDS: dict[tuple[str, ...], str] = {
+    ("secrets-encrypt", "rotate-keys"): "encrypt",
+    ("token", "rotate"): "rotate",
+    ("etcd-snapshot", "save"): "snapshot",
+}
 
 
 def main() -> int:
@@ -75,7 +80,7 @@ def _run_command(command: str, argv: list[str]) -> int:
         Options(command, argv, os.environ)  # k3s checks its command line before it unpacks anything
         if not _unpack(argv):
             return 1
-        given = configured_arguments(command, argv, os.environ) if command != "rotate" else []
+        given = configured_arguments(command, argv, os.environ) if command not in ("rotate", "encrypt") else []
         options = Options(command, [*given, *argv], os.environ)
     except UsageError as error:
         print(f"Incorrect Usage: {error}\n\n{usage}")
@@ -110,6 +115,10 @@ def _run(command: str, options: Options) -> int:
             from kairos_testing.k3s.rotation import rotate
 
             rotate(options, os.environ)
+        elif command == "encrypt":
+            from kairos_testing.k3s.encryption import request_new_key
+
+            request_new_key(options, os.environ)
         elif command == "snapshot":
             from kairos_testing.k3s.snapshots import request_snapshot
 

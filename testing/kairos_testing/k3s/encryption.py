@@ -1,6 +1,7 @@
 """The key file of `--secrets-encryption`. The fake keeps and shares it as k3s does, but encrypts nothing with it.
 
-Source: k3s-io/k3s, pkg/daemons/control/deps/deps.go (genEncryptionConfigAndState) and pkg/cluster/storage.go (Save).
+Source: k3s-io/k3s, pkg/daemons/control/deps/deps.go (genEncryptionConfigAndState), pkg/cluster/storage.go (Save) and
+pkg/server/handlers/secrets-encrypt.go (encryptionRotateKeys).
 """
 
 from __future__ import annotations
@@ -9,11 +10,17 @@ import base64
 import hashlib
 import json
 import secrets
+from collections.abc import Mapping
+from http import HTTPStatus
 from pathlib import Path
 
+from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
+from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.log import Fatal
+from kairos_testing.k3s.node import Places
 from kairos_testing.k3s.pair import write_private
+from kairos_testing.k3s.store import Store
 
 CONFIG = "cred/encryption-config.json"
 STATE = "cred/encryption-state.json"
@@ -38,6 +45,27 @@ def ensure_encryption_key(options: Options, directory: Path) -> None:
 def read_encryption_files(directory: Path) -> dict[str, str]:
     """Return the files that a cluster's first start stores in the datastore, by their paths below `server`."""
     return {name: (directory / name).read_text() for name in (CONFIG, STATE) if (directory / name).exists()}
+
+
+def request_new_key(options: Options, environment: Mapping[str, str]) -> None:
+    """`k3s secrets-encrypt rotate-keys`: ask the running server for a new key. Raises Fatal, OSError."""
+    token = options.value("token") or (Places.of(options, environment).data / "server/token").read_text().strip()
+    try:
+        access = Access.validated(options.value("server", "https://127.0.0.1:6443"), token, "server")
+        access.ask("PUT", "/v1-k3s/encrypt/config", {"stage": "rotate_keys"})
+    except (JoinRefusal, Unreachable) as error:
+        raise Fatal(f"Error: see server log for details: {error}") from None
+    print("keys rotated, reencryption finished")
+
+
+def rotate_keys(options: Options, directory: Path, store: Store) -> None:
+    """Replace the key on this server and in the datastore. The others get it when they start. Raises ErrorAnswer."""
+    if not options.is_set("secrets-encryption"):
+        raise ErrorAnswer.with_status(HTTPStatus.BAD_REQUEST, "secret-encrypt error ID 1")
+    config = _new_config(options.value("secrets-encryption-provider", "aescbc"))
+    write_private(directory / CONFIG, config)
+    write_private(directory / STATE, f"reencrypt_finished-{hashlib.sha256(config.encode()).hexdigest()}")
+    store.save_credentials(read_encryption_files(directory))
 
 
 def _new_config(provider: str) -> str:

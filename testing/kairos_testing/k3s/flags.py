@@ -146,6 +146,9 @@ data-dir,d                         value   K3S_DATA_DIR                rotate
 server,s                           value   K3S_URL                     rotate
 token,t                            value   K3S_TOKEN                   rotate
 new-token                          value   -                           rotate
+data-dir,d                         value   K3S_DATA_DIR                encrypt
+server,s                           value   K3S_URL                     encrypt
+token,t                            value   K3S_TOKEN                   encrypt
 config,c                           value   K3S_CONFIG_FILE             snapshot
 debug                              switch  K3S_DEBUG                   snapshot
 log,l                              value   -                           snapshot
@@ -184,8 +187,9 @@ def _flags(command: str) -> dict[str, Flag]:
     return flags
 
 
-FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate", "snapshot")}
-"""The flags of each command; `rotate` is `k3s token rotate`, and `snapshot` has some of `etcd-snapshot save`."""
+FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate", "encrypt", "snapshot")}
+"""The flags of each command. `rotate` is `k3s token rotate`, `encrypt` is `secrets-encrypt rotate-keys`, and
+`snapshot` has some of `etcd-snapshot save`."""
 
 _TRUE = ("1", "t", "T", "true", "TRUE", "True")
 _FALSE = ("0", "f", "F", "false", "FALSE", "False")

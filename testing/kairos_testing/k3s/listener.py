@@ -209,6 +209,9 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             return json.dumps(leader.write_for_follower(self.api, body))
         if path == "/db/snapshot" and self.command == "POST":
             return self.api.save_snapshot(body)
+        if path == "encrypt/config" and self.command == "PUT":
+            self.api.rotate_keys()
+            return ""
         if path == "token" and self.command == "PUT":
             self.api.rotate(str(body.get("newToken", "")))
             return ""

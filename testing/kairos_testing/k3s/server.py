@@ -24,7 +24,7 @@ from kairos_testing.k3s.authority import is_current, issue, new_authority
 from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
 from kairos_testing.k3s.deploy import Deployer, write_charts
-from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files
+from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files, rotate_keys
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
@@ -109,6 +109,7 @@ class Server:
         api = Api(self._store, self._me.name, passwords, grace=grace_of(self._options))
         api.members_are_nodes = self.MEMBERS_ARE_NODES
         api.rotate = self._rotate
+        api.rotate_keys = partial(rotate_keys, self._options, self._directory, self._store)
         api.save_snapshot = partial(save_snapshot, self._options, self._directory, self._me.name)
         api.port = self._port
         api.critical = critical_settings(self._options)
@@ -159,7 +160,7 @@ class Server:
             ensure_encryption_key(self._options, self._directory)
         stored = self._store.credentials(read_encryption_files(self._directory) if is_new else {})
         files = {self._tls / name: text for name, text in authorities.items()}
-        files |= {self._directory / name: text for name, text in stored.items()}
+        keys = {self._directory / name: text for name, text in stored.items()}
         if self.HAS_PASSWORD_FILE:
             passwd = self._directory / "cred/passwd"
             wanted = format_passwords(agent_password(self._options))
@@ -168,8 +169,9 @@ class Server:
                 write_private(passwd, wanted)
             else:
                 check_not_newer(files, stored_at)
+                check_not_newer(keys, self._store.credentials_at or stored_at)
                 reconcile_passwords(passwd, passwords, stored_at, wanted)
-        for file, text in files.items():
+        for file, text in (files | keys).items():
             write_private(file, text)
         ensure_encryption_key(self._options, self._directory)
 

@@ -101,11 +101,21 @@ class Store:
             return text, stored_at
 
     def credentials(self, first: Mapping[str, str]) -> Mapping[str, str]:
-        """Return the datastore's other files of `cred`, by path. Only the cluster's first start stores them."""
+        """Return the datastore's other files of `cred`, by path. No start but the cluster's first stores them."""
         with self._transaction() as state:
             if state.get("credentials") is None:
                 state["credentials"] = dict(first)
             return dict(state["credentials"])
+
+    def save_credentials(self, files: Mapping[str, str]) -> None:
+        """Replace those files, as a new key for Secrets does."""
+        with self._transaction() as state:
+            state |= {"credentials": dict(files), "credentials_at": time.time()}
+
+    @property
+    def credentials_at(self) -> float:
+        """The time of `save_credentials`, or 0."""
+        return float(self._state.get("credentials_at", 0))
 
     @property
     def version(self) -> str:
@@ -315,6 +325,8 @@ class Store:
         with self._transaction() as state:
             for key in ("kind", "secrets", "token", "passwd", "credentials"):
                 state.setdefault(key, theirs.get(key))
+            if theirs.get("credentials_at", 0) > state.get("credentials_at", 0):
+                state |= {key: theirs[key] for key in ("credentials", "credentials_at")}
             if theirs.get("rotations", 0) > state.get("rotations", 0):
                 state |= {key: theirs[key] for key in ("token", "rotations")}
             for name, member in theirs["members"].items():

@@ -2,7 +2,7 @@
 
 The ledger topic `fleet-definition` has an entry for each master, and for each other machine that differs:
 
-    a master:     "definition", and what it runs: "engine", "kubernetes", "shared", "own", "uid"
+    a master:     "definition", and what it runs: "engine", "kubernetes", "shared", "own", "uid", "for_workers"
     any machine:  "settings" and "settings_problem"; "kubernetes" while its version keeps it from starting
 
 The ledger signs each entry, and only those of the current masters can change the definition.

@@ -143,6 +143,13 @@ class MasterSettings:
         paths = (path for each in self.effective().values() for path in each.files)
         return find(paths, self.is_generated)
 
+    def digest_for_workers(self, table: Table) -> str:
+        """Return a hash of those settings that a worker gets from a master when it starts."""
+        read = {
+            name: each.shown for name, each in table.items() if self._engine and self._engine.is_read_by_workers(name)
+        }
+        return hashlib.sha256(json.dumps(read, sort_keys=True).encode()).hexdigest()[:16]
+
     def is_generated(self, path: str) -> bool:
         """Return True if the engine creates this file by itself."""
         return self._engine is not None and self._engine.is_generated(path)

@@ -106,6 +106,7 @@ class Observer:
             "engine": upgrader.engine if upgrader else "",
             "kubernetes": (await upgrader.installed() if upgrader else None) or "",
             "uid": uid,
+            "for_workers": self.master_settings.digest_for_workers(table),
             "shared": {name: {"scope": each.scope.value, "shown": each.shown} for name, each in shared.items()},
             "own": sorted(shared.keys() & public({name: each for name, each in table.items() if each.is_own})),
         }

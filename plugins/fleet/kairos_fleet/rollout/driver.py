@@ -78,6 +78,9 @@ class Callbacks:
     in_force: Callable[[View], View]
     """Removes the orders that the cluster's definition has superseded, and adds the halts that it records."""
 
+    with_later_steps: Callable[[Summary], Summary] = lambda summary: summary
+    """Keeps a rollout from counting as complete while the masters take further steps for its change."""
+
 
 class Rollouts:
     """Runs this node's part of all rollouts. It stays idle until a rollout is ordered or this master must restart."""
@@ -157,7 +160,7 @@ class Rollouts:
         if not self.orders():
             return []
         view = self.view()
-        return [summarize(view, order) for order in view.orders.values()]
+        return [self._callbacks.with_later_steps(summarize(view, order)) for order in view.orders.values()]
 
     def is_running(self, kind: str) -> bool:
         """Return True if a rollout of this kind has not ended, and is neither paused nor halted."""

@@ -49,7 +49,7 @@ MAX_FINDINGS = 3
 NEW_CONFIGURATION = "with its new configuration"
 """The purpose of the restart that follows a start of the agent."""
 
-_RESTART_WAITING = FindingKind("restart-waiting", is_per_machine=True)
+RESTART_WAITING = FindingKind("restart-waiting", is_per_machine=True)
 
 
 class LocalTurns:
@@ -185,7 +185,7 @@ class LocalTurns:
         )
         long = {purpose: text for purpose, (began, text) in self._waits.items() if time.monotonic() - began > LONG_WAIT}
         waits = (
-            Finding("restart", Severity.WRONG, text, remedy, kind=_RESTART_WAITING, subject=purpose)
+            Finding("restart", Severity.WRONG, text, remedy, kind=RESTART_WAITING, subject=purpose)
             for purpose, text in long.items()
         )
         return [*waits, *(_rejection(*each) for each in sorted(self._errors().values())[:MAX_FINDINGS])]
