@@ -161,10 +161,10 @@ class Deployment:
         await bridge.start()
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
-        if has_cluster:
-            blank = [machine for machine in changing if not is_installed(machine)]
-            await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
+        blank = [machine for machine in changing if has_cluster and not is_installed(machine)]
+        postponed = await replace_namesakes(blank, bridge, yes=self._options.yes, timeout=self._options.timeout)
         await self._wait_for_cluster(config, bridge, repaired)
+        await replace_namesakes(postponed, bridge, yes=self._options.yes, timeout=self._options.timeout)
         config.mark_deployed()
         cluster_id = self._cluster_id()
         await wait_for_bridge(bridge, cluster_id)

@@ -17,7 +17,7 @@ from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.machine import AgentStatus, Machine, on_each, raise_for
-from kairos_deploy.processes import KAIROS, DeployError, follow_kairos, interruptible, run, run_kairos
+from kairos_deploy.processes import KAIROS, DeployError, Output, follow_kairos, interruptible, run, run_kairos
 from kairos_sdk.engine.start_progress import start_step
 
 POLL = 2.0
@@ -255,14 +255,21 @@ async def admit(machine: Machine, bridge: Bridge) -> bool:
     return True
 
 
-async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bool, timeout: float) -> None:
-    """Run `kairos node replace` for each of these machines that has a dead namesake. Raises DeployError."""
+async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bool, timeout: float) -> list[Machine]:
+    """Run `kairos node replace` for each of these machines that has a dead namesake. Raises DeployError.
+
+    Return those for which that is not possible now, because no master is online.
+    """
+    postponed = []
     for machine in blank:
         if (name := await _shared_name(machine, bridge)) is None:
             continue
         command = ("node", "replace", f"--with={machine.status.peer}", f"--api={bridge.api}", "--yes", "--json")
-        plan = await run((*KAIROS, *command, "--dry-run", "--", name))
-        if plan.code:
+        plan, has_master = await _plan_replacement(machine, bridge, (*command, "--dry-run", "--", name), timeout)
+        if plan.code and not has_master:
+            machine.say(f"cannot replace the other {name} now: {plan.reason}")
+            postponed.append(machine)
+        elif plan.code:
             machine.say(f"does not replace the other {name}: {plan.reason}")
         elif json.loads(plan.stdout)["state"] == "present":
             click.echo("\n".join(map(printable, plan.stderr.splitlines())))
@@ -273,6 +280,40 @@ async def replace_namesakes(blank: Sequence[Machine], bridge: Bridge, *, yes: bo
             else:
                 later = bridge.shell_command(f"node replace {name} --with {machine.status.peer[-8:]}")
                 machine.say(f"joins as a new machine. To replace the offline one later: {later}")
+    return postponed
+
+
+async def _plan_replacement(
+    machine: Machine, bridge: Bridge, command: Sequence[str], timeout: float
+) -> tuple[Output, bool]:
+    """Return the result of a dry run, and whether a master is online. Raises DeployError.
+
+    A refusal counts only if the masters were ready before and after it, because a restart of one is a cause.
+    """
+    deadline = time.monotonic() + timeout
+    while True:
+        before = await _masters(bridge, machine)
+        plan = await run((*KAIROS, *command))
+        after = await _masters(bridge, machine)
+        if not plan.code or (before == after and all(after.values())):
+            return plan, bool(after)
+        unready = [name for name, is_ready in after.items() if not is_ready]
+        if unready:
+            machine.say(f"waiting for the master {', '.join(unready)}, to replace the offline machine of its name")
+        while not all((await _masters(bridge, machine)).values()) and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(POLL)
+        if time.monotonic() >= deadline:
+            raise DeployError(
+                f"{machine.name} has not replaced the offline machine of its name: {plan.reason}. When the masters "
+                f"are ready, run: {bridge.shell_command(f'node replace {command[-1]}')}"
+            )
+
+
+async def _masters(bridge: Bridge, new: Machine) -> dict[str, bool]:
+    """Return whether each online master is ready, by name. The `new` machine may be waiting to become one."""
+    status = await bridge.status()
+    rows = (row for row in (status["machines"] if status else ()) if row["alive"] and row["peer"] != new.status.peer)
+    return {row["name"]: row["engine"] == "ready" for row in rows if (row["role"] or "").startswith("master")}
 
 
 async def _replace(machine: Machine, name: str, command: Sequence[str], plan: str) -> None:

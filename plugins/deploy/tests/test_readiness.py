@@ -218,3 +218,46 @@ def test_a_machine_without_a_pod_network_is_deployed_without_a_warning() -> None
     document = {"me": me, "verdict": verdict, "phase": "ready", "cluster_id": "c", "machines": []}
     status = AgentStatus.parse(json.dumps(document))
     assert (status.is_ready, status.problem, str(status)) == (True, "", "joined, without a pod network (master)")
+
+
+class RestartingMaster:
+    """A bridge and its commands, in a cluster whose master passes through these states. None means offline."""
+
+    api = "unix:///run/api.sock"
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, *states: str | None) -> None:
+        self.states = list(states)
+        self.replace = AsyncMock()
+        monkeypatch.setattr(readiness, "run", self.dry_run)
+        monkeypatch.setattr(readiness, "follow_kairos", self.replace)
+        monkeypatch.setattr(readiness, "_shared_name", AsyncMock(return_value="node-3"))
+
+    async def status(self) -> dict[str, object]:
+        state = self.states.pop(0) if self.states[1:] else self.states[0]
+        return {"machines": [{"peer": "1", "name": "node-1", "role": "master", "alive": bool(state), "engine": state}]}
+
+    async def dry_run(self, command: object) -> SimpleNamespace:
+        code = int(self.states[0] != "ready")
+        return SimpleNamespace(code=code, stdout='{"state": "present"}', stderr="", reason="no master is ready")
+
+    def shell_command(self, arguments: str) -> str:
+        return f"kairos {arguments}"
+
+
+async def test_a_replacement_waits_for_a_master_that_is_briefly_not_ready(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = RestartingMaster(monkeypatch, *["starting"] * 5, "ready")
+    assert await readiness.replace_namesakes([Reporting("node-3")], cluster, yes=True, timeout=60) == []
+    cluster.replace.assert_awaited_once()
+
+
+async def test_a_master_that_stays_unready_fails_the_replacement(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = RestartingMaster(monkeypatch, "starting")
+    with pytest.raises(DeployError, match="run: kairos node replace node-3"):
+        await readiness.replace_namesakes([Reporting("node-3")], cluster, yes=True, timeout=0.05)
+
+
+async def test_a_replacement_is_postponed_while_no_master_is_online(monkeypatch: pytest.MonkeyPatch) -> None:
+    machines = [Reporting("node-3")]
+    cluster = RestartingMaster(monkeypatch, None)
+    assert await readiness.replace_namesakes(machines, cluster, yes=True, timeout=60) == machines
+    cluster.replace.assert_not_awaited()
