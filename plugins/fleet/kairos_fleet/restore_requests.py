@@ -16,6 +16,9 @@ from kairos_sdk.errors import OperationError
 PREFIX = "fleet/prepare/"
 """The key of a request is this prefix and the cluster's ID."""
 
+REBUILD_PREFIX = "fleet/rebuild/"
+"""The key of a `RebuildState` is this prefix and the cluster's network ID."""
+
 TOPIC = "fleet-restore"
 
 MAX_MESSAGE = 1000

@@ -6,9 +6,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from typing import Any
 
-PREFIX = "fleet/rebuild/"
-"""The key is this prefix and the cluster's network ID."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RebuildState:
@@ -29,6 +26,8 @@ class RebuildState:
     """The place and the options of the old cluster's outside copy, without its secrets."""
     left_out: Sequence[str] = ()
     """The names of the applied settings that a drill has not restored."""
+    pending_command: str = ""
+    """The command that continues the rebuild, until one has come to its end. The status names it."""
     is_complete: bool = False
 
     @classmethod

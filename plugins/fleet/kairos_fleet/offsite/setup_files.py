@@ -26,7 +26,8 @@ from kairos_core.agent.state_files import plugin_directory
 from kairos_fleet.backup.packing import pack_files
 from kairos_fleet.backup.record import Record
 from kairos_fleet.files import make_directory
-from kairos_fleet.offsite.rebuild_state import PREFIX, RebuildState
+from kairos_fleet.offsite.rebuild_state import RebuildState
+from kairos_fleet.restore_requests import REBUILD_PREFIX
 from kairos_fleet.settings import NAME
 from kairos_sdk.blobs.downloads import Downloads
 from kairos_sdk.blobs.store import Blob, BlobStore
@@ -196,7 +197,7 @@ class SetupFiles:
 
     async def _write_index(self, stored: Mapping[str, StoredFile], spans: Mapping[str, Span]) -> None:
         host = self._host
-        state = RebuildState.from_json(host.signed_values(PREFIX).get(host.me.cluster))
+        state = RebuildState.from_json(host.signed_values(REBUILD_PREFIX).get(host.me.cluster))
         content: dict[str, object] = {
             "spans": {name: list(spans[name]) for name in stored},
             "supersedes": list(state.supersedes) if state and not state.is_drill else [],

@@ -32,6 +32,10 @@ class Machine:
     progress: Progress = field(default_factory=Progress)
     address: str | None = None
 
+    @property
+    def is_ready(self) -> bool:
+        return self.engine == "ready"
+
     def names(self) -> MachineNames:
         """Describe the machine for `find_machine`."""
         return MachineNames(peer=self.peer, name=self.name, address=self.address, preference=self.alive)
@@ -100,6 +104,18 @@ def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[s
             f"cluster's keys. If {name} ({workers[0].peer[-8:]}) is yours, run the command again with: --to {name}"
         )
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
+
+
+def returning_masters(cluster: Cluster, former: Collection[str], target: Machine) -> list[Machine]:
+    """Choose the `former` masters that are promoted again after a restore on `target`.
+
+    They are online, and do not make the cluster larger than it was. An even number of etcd members survives no more
+    failures than one fewer, so that one stays a worker.
+    """
+    online = [each for each in cluster.machines if each.peer in former and each.alive and each.role != "none"]
+    others = sorted((each for each in online if each.peer != target.peer), key=lambda each: each.name)
+    count = min(len(others), max(len(former) - 1, 0))
+    return others[: count if cluster.has_external_datastore else count - count % 2]
 
 
 def lost_masters(masters: Collection[str], machines: Sequence[Machine], target: Machine) -> set[str]:

@@ -42,19 +42,24 @@ class Colleagues:
         self._client = session.client
         self._old_masters = set(session.cluster.master_peers)
 
-    def plan(self, target: Machine) -> list[str]:
-        """Return the lines for the plan of a command that makes `target` the only master."""
+    def plan(self, *masters: Machine) -> list[str]:
+        """Return the lines for the plan of a command that ends with these masters."""
+        peers = [each.peer for each in masters]
         records = self._of_this_cluster(self._records()).values()
         lines = []
         valid = [each for each in records if not each.is_revoked]
-        if stranded := [each.user for each in valid if each.host and not self._is_at(each.host, [target.peer])]:
+        if stranded := [each.user for each in valid if each.host and not self._is_at(each.host, peers)]:
             lines.append(f"- The kubeconfigs of these colleagues name an old master, and break: {_names(stranded)}.")
         if revoked := {each.user for each in records if each.is_revoked}:
             lines.append(f"- Revoked kubeconfigs stay revoked: those of {_names(revoked)}.")
         return lines
 
-    def settle(self, *, is_restore: bool) -> list[str]:
-        """Once the new master is ready, delete revoked accounts again, and return lines that name what is broken."""
+    def settle(self, *, is_restore: bool, returning: Iterable[Machine] = ()) -> list[str]:
+        """Once the new master is ready, delete revoked accounts again, and return lines that name what is broken.
+
+        The `returning` machines are about to become masters too.
+        """
+        masters = {*self._session.cluster.master_peers, *(each.peer for each in returning)}
         every_record = self._records()  # a backup may be from another cluster, whose revocations must hold too
         records = self._of_this_cluster(every_record)
         progress = Progress(WAIT)
@@ -64,16 +69,18 @@ class Colleagues:
                     kubeconfig = fetch_kubeconfig(self._client)
                     if is_restore:
                         asyncio.run(delete_accounts(kubeconfig, revoked_accounts(every_record)))
-                    return self._report(asyncio.run(list_accounts(kubeconfig)), records, is_restore=is_restore)
+                    accounts = asyncio.run(list_accounts(kubeconfig))
+                    return self._report(accounts, records, masters, is_restore=is_restore)
                 except KairosError as error:
                     if progress.is_over:
                         return _unchecked(error, records)
                 progress.pause()
 
-    def _report(self, accounts: Mapping[str, Account], records: Mapping[str, Issued], *, is_restore: bool) -> list[str]:
+    def _report(
+        self, accounts: Mapping[str, Account], records: Mapping[str, Issued], masters: set[str], *, is_restore: bool
+    ) -> list[str]:
         lines = []
-        masters = self._session.cluster.master_peers
-        unrecorded_break = bool(accounts.keys() - records.keys()) and self._has_default_address_changed()
+        unrecorded_break = bool(accounts.keys() - records.keys()) and self._has_default_address_changed(masters)
         for name, account in sorted(accounts.items()):
             host = records[name].host if name in records else None
             if (host is None and unrecorded_break) or (host and not self._is_at(host, masters)):
@@ -101,11 +108,10 @@ class Colleagues:
     def _of_this_cluster(self, records: Mapping[str, Issued]) -> dict[str, Issued]:
         return {name: each for name, each in records.items() if not each.cluster or each.cluster == self._network_id}
 
-    def _has_default_address_changed(self) -> bool:
+    def _has_default_address_changed(self, masters: set[str]) -> bool:
         """Return True if a kubeconfig made without `--server` may name a machine that is no longer a master."""
-        masters = self._session.cluster.master_peers
         server = load_yaml(fetch_kubeconfig(self._client, direct=True))["clusters"][0]["cluster"]["server"]
-        return self._old_masters != set(masters) and self._is_at(urlsplit(server).hostname or "", masters)
+        return self._old_masters != masters and self._is_at(urlsplit(server).hostname or "", masters)
 
     def _is_at(self, host: str, peers: Collection[str]) -> bool:
         """Return True if `host` is an address or the name of one of these machines."""

@@ -116,7 +116,14 @@ def mirror_command(place: Destination) -> str:
     """Return the command that sets up a copy like this one."""
     if not place.is_bucket:
         return "kairos backup mirror DIRECTORY --node NODE"
-    words = ["kairos", "backup", "mirror", place.url, "--endpoint", place.endpoint]
+    return shlex.join(["kairos", "backup", "mirror", *place_arguments(place)])
+
+
+def place_arguments(place: Destination) -> list[str]:
+    """Return the arguments with which a command names this place."""
+    if not place.is_bucket:
+        return [place.url]
+    words = [place.url, "--endpoint", place.endpoint]
     words += ["--region", place.region] if place.region else []
     words += ["--ca", "FILE"] if place.ca else []
-    return shlex.join(words)
+    return words

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import click
 
@@ -39,12 +39,15 @@ def hand_over(
     if prepare:
         prepare(session, source, target)
     session.order(restore=target.peer, origin=origin)
-    say(f"{target.name} takes over. It continues if you stop this command.")
+    say(f"{target.name} takes over, also if you stop this command.")
     return rollback
 
 
-def side_effects(session: Session, target: Machine) -> list[str]:
-    """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs."""
+def side_effects(session: Session, target: Machine, returning: Sequence[Machine] = ()) -> list[str]:
+    """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs.
+
+    The `returning` machines are promoted again afterwards.
+    """
     others = [each for each in session.cluster.masters if each.name != target.name]
     forced = session.forced_masters(target.peer)
     kept = "its keys" if session.cluster.has_external_datastore else "its old data"
@@ -52,12 +55,14 @@ def side_effects(session: Session, target: Machine) -> list[str]:
         *restarted_pods(session.cluster, target),
         *(f"- {each.name} keeps {kept} on disk, and {_rejoining(each)}." for each in others),
         *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
-        *Colleagues(session).plan(target),
+        *Colleagues(session).plan(target, *returning),
     ]
 
 
 def _rejoining(master: Machine) -> str:
-    return "becomes a worker" if master.alive else "rejoins as a worker when it is online"
+    if master.alive:
+        return "rejoins as a worker. It is drained first, so its pods are replaced"
+    return "rejoins as a worker when it is online"
 
 
 def stolen_keys(session: Session, uid: str | None = None) -> list[str]:

@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
 
-from kairos_core import ClusterInfo, EngineState, Job, JobHost, KairosError
+from kairos_core import ClusterInfo, EngineState, Finding, Job, JobHost, KairosError
 from kairos_core.interfaces.job import Activity
 from kairos_fleet.restore.data_check import DataCheck
 from kairos_fleet.restore_requests import (
     MAX_MESSAGE,
     NO_RELEASE,
     PREFIX,
+    REBUILD_PREFIX,
     TOPIC,
     NoReleaseError,
     Progress,
@@ -91,6 +92,15 @@ class RestoreJob(Job):
 
     def _publish_result(self, host: JobHost, check: DataCheck) -> None:
         self._publish(host, is_ready=check.has_passed, is_starting=False, mismatch=check.mismatch)
+
+    def examine(self) -> Sequence[Finding]:
+        if (host := self.host) is None or (cluster := host.cluster) is None:
+            return ()
+        if not (cluster.origin or host.signed_values(REBUILD_PREFIX)):
+            return ()
+        from kairos_fleet.restore.unfinished import unfinished_work  # noqa: PLC0415 - most clusters never need it
+
+        return tuple(unfinished_work(host, cluster))
 
     def activities(self) -> Sequence[Activity]:
         if (host := self.host) is None or (cluster := host.cluster) is None:
