@@ -14,6 +14,7 @@ import sys
 import click
 
 from kairos_app.cli.group import LazyGroup
+from kairos_app.cli.interruption import interrupt_on_termination
 from kairos_app.cli.options import cluster_option
 from kairos_app.cli.output import printable
 from kairos_core.version import __version__
@@ -33,6 +34,7 @@ def main() -> None:
         for stream in (sys.stdin, sys.stdout, sys.stderr):
             if isinstance(stream, io.TextIOWrapper):
                 stream.reconfigure(encoding="utf-8", errors=stream.errors)
+    interrupt_on_termination()
     try:
         kairos(prog_name="kairos")
     except OSError as error:

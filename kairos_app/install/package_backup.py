@@ -6,9 +6,7 @@ import csv
 import filecmp
 import os
 import shutil
-import signal
 import tempfile
-import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from importlib.metadata import Distribution
@@ -30,8 +28,7 @@ def restored_on_error(packages: Callable[[], Iterable[Distribution]], directory:
         for file, copy in copies.items():
             _link_or_copy(file, copy)
         try:
-            with _interrupted_by("SIGTERM", "SIGHUP"):
-                yield
+            yield
         except BaseException:
             for file in _files(packages()) - copies.keys():
                 _delete(file)
@@ -40,21 +37,6 @@ def restored_on_error(packages: Callable[[], Iterable[Distribution]], directory:
             raise
     finally:
         delete_tree(backup, ignore_errors=True)
-
-
-@contextmanager
-def _interrupted_by(*names: str) -> Iterator[None]:
-    """Treat these signals as Ctrl-C if they would kill the process, as when an SSH connection breaks."""
-    fatal = []
-    if threading.current_thread() is threading.main_thread():  # no other thread may set a handler
-        fatal = [each for each in signal.Signals if each.name in names and signal.getsignal(each) is signal.SIG_DFL]
-    for number in fatal:
-        signal.signal(number, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        for number in fatal:
-            signal.signal(number, signal.SIG_DFL)
 
 
 def _files(packages: Iterable[Distribution]) -> set[Path]:

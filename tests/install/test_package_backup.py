@@ -7,10 +7,12 @@ KILLED = """
 import signal, sys
 from importlib.metadata import distributions
 from pathlib import Path
+from kairos_app.cli.interruption import interrupt_on_termination
 from kairos_app.install.package_backup import restored_on_error
 
 number = signal.Signals[sys.argv[1]]
 signal.signal(number, signal.SIG_DFL)
+interrupt_on_termination()
 with restored_on_error(lambda: distributions(path=["."]), Path()):
     Path("acme.py").unlink()
     signal.raise_signal(number)

@@ -277,6 +277,14 @@ def _set_handler(number: int, handler: Any) -> Any:
     return before
 
 
+def _raise_signal(number: int) -> None:
+    """Run this process' handler at once, as the real call does in the main thread."""
+    if callable(handler := _handler(number)):
+        handler(number, None)
+    else:
+        kernel.process.kill(number)
+
+
 def _set_alarm(seconds: int) -> int:
     process = kernel.process
     alarm = object()
@@ -329,7 +337,7 @@ def _forbid_escapes(event: str, arguments: object) -> None:
 def install() -> None:
     replace(asyncio, create_subprocess_exec=_start_child)
     replace(subprocess, run=_run, Popen=_Detached)
-    replace(signal, signal=_set_handler, getsignal=_handler, alarm=_set_alarm)
+    replace(signal, signal=_set_handler, getsignal=_handler, alarm=_set_alarm, raise_signal=_raise_signal)
     replace(
         os,
         posix_spawn=_posix_spawn,
