@@ -16,6 +16,9 @@ __all__ = ["READY_TIMEOUT", "Cause", "Command", "FindingKind", "Remedy"]  # `kai
 API_PORT = 6443
 """The default port of the Kubernetes API, through which nodes join. An engine may use another."""
 
+MASTERS_HOST = "masters.kairos"
+"""The DNS name of a cluster's masters that are online, inside the VPN."""
+
 READY_TIMEOUT = 600.0
 """Seconds that Kubernetes may take to become ready while its process runs. A Raspberry Pi can need over five minutes.
 A higher value delays the rollback of a change with which Kubernetes hangs; a crash has shorter limits."""

@@ -84,6 +84,11 @@ class GuestAccess:
         return ["all"] if self.rules is None else list(map(str, self.rules))
 
     @property
+    def may_use_dns(self) -> bool:
+        """True if the guest gets nodes as its DNS servers."""
+        return any(each in ("all", NODES, f"{NODES}:53", DEFAULT_RULE) for each in self.texts)
+
+    @property
     def document(self) -> dict[str, Any]:
         """The guest's access rules, as fields of a ledger entry. `GuestAccess.of` reads these fields."""
         return {"allow": self.texts} if self.is_restricted else {}

@@ -172,6 +172,25 @@ def test_adding_a_wireguard_guest_is_suggested_only_if_the_user_has_none(agent: 
     assert f"kairos vpn peer remove alice --via {me.name}\n" in run(agent, "access", "revoke", "alice").stdout
 
 
+def test_the_kubeconfig_names_all_masters_if_the_user_can_resolve_that_name(agent: ServedNode) -> None:
+    def cluster() -> dict[str, str]:
+        return json.loads(issue(agent, "alice", "--json").stdout)["clusters"][0]["cluster"]
+
+    me = str(agent.control.node.me.peer)
+    buckets = agent.control.buckets
+    buckets["vpn"] = {me: {"address": VPN_ADDRESS}}
+    buckets["names"] = {me: {"guests": True, "masters": "kairos"}}
+    assert cluster()["server"].startswith("https://masters.kairos:")
+    assert cluster()["tls-server-name"] == "kubernetes"
+    assert "--allow nodes:53 " in issue(agent, "alice").stderr
+
+    buckets["vpn-peers"] = {me: {"restricted": {"alice": {"allow": ["nodes:6443/tcp"]}}}}
+    assert VPN_ADDRESS in cluster()["server"]
+    del buckets["vpn-peers"]
+    buckets["names"]["an older node"] = {"guests": True}
+    assert VPN_ADDRESS in cluster()["server"]
+
+
 def test_a_master_advises_adding_the_guest_on_the_computer_with_the_operator_key(
     agent: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

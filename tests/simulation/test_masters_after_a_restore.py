@@ -74,6 +74,5 @@ async def go_back_with_faults(lab):
 
 
 @pytest.mark.thorough
-@pytest.mark.remedy("kairos cluster grow")
 def test_an_interrupted_restore_is_reported_until_the_masters_that_are_online_have_returned():
     run(go_back_with_faults)

@@ -112,9 +112,12 @@ def _issue_kubeconfig(options: KubeconfigRequest) -> None:
     client = ApiClient(options.api)
     admin_kubeconfig = fetch_kubeconfig(client, network_id=options.network_id, wait=options.wait, may_ask=True)
     accounts = RetryingAccounts(client, admin_kubeconfig, DEFAULT_WAIT if options.wait is None else options.wait)
-    cluster = connection.cluster_entry(fetch_kubeconfig(client, direct=True), options.server)
+    direct = fetch_kubeconfig(client, direct=True)
+    server = options.server or connection.cluster_entry(direct, None)["server"]
+    name = None if options.server else connection.server_by_name(client, user, server)
+    cluster = connection.cluster_entry(direct, options.server or name)
     cluster_name = client.status()["network_id"]
-    advice = connection.connection_advice(client, user, cluster["server"])
+    advice = connection.connection_advice(client, user, server, name)
     failure = "No kubeconfig was created. Run the command again."
     found = accounts.run(Accounts.list, failure)
     had_access = any(each.user == user for each in found)

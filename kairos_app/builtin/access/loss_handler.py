@@ -23,7 +23,7 @@ MAX_USERS = 20
 
 
 class AccessLossHandler(LossHandler):
-    """By default, a colleague's kubeconfig has the address of one master."""
+    """A colleague's kubeconfig has the address of one master, unless it can use the name of all."""
 
     def plan(self, loss: Loss) -> None:
         with warning_if_unchecked("The kubeconfigs of colleagues"):

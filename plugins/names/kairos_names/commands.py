@@ -12,6 +12,7 @@ from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Member, PeerId
+from kairos_names.masters import KIND, with_masters
 from kairos_names.patterns import PATTERNS
 from kairos_names.zone import DOMAIN, MAX_RECORDS, RECORDS, describe_names, parse_record
 
@@ -28,7 +29,10 @@ def list_names(api: str | None, as_json: bool) -> None:
     """List this cluster's machines and applications, the records, and EdgeVPN's patterns."""
     client = ApiClient(api)
     signed = Signer.signed_values(client, RECORDS)
-    names, faults = describe_names(_members(client), "", _stored(client, ""), signed, _applications(client))
+    listed = _listed_by_agent(client)
+    applications = {_relative(each["name"]): each["answers"] for each in listed if each["kind"] == "application"}
+    names, faults = describe_names(_members(client), "", _stored(client, ""), signed, applications)
+    names = with_masters(names, next((each["answers"] for each in listed if each["kind"] == KIND), ()))
     if as_json:
         print_json(names)
     else:
@@ -100,13 +104,11 @@ def _members(client: ApiClient) -> list[Member]:
     ]
 
 
-def _applications(client: ApiClient) -> dict[str, object]:
+def _listed_by_agent(client: ApiClient) -> list[dict[str, Any]]:
     try:
-        return {
-            _relative(each["name"]): each["answers"] for each in client.get("names") if each["kind"] == "application"
-        }
+        return list(client.get("names"))
     except NotFoundError:  # an agent without this plugin
-        return {}
+        return []
 
 
 def _stored(client: ApiClient, prefix: str) -> dict[str, Any]:

@@ -31,6 +31,7 @@ from kairos_core.model import Command, FindingKind, Remedy
 from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
 from kairos_names.hosts_file import HostsFile, ReadOnlyHostsError
+from kairos_names.masters import add_masters, master_addresses
 from kairos_names.patterns import PATTERNS, Patterns
 from kairos_names.redirect import PortRedirect, anycast_server, remove_tables
 from kairos_names.resolved import has_other_dns, routing_domain
@@ -46,7 +47,7 @@ logger = logging.getLogger(__name__)
 TOPIC = "names"
 """The ledger topic in which a node describes its DNS server: `{"port": 7353, "forwards": true, "guests": true}`.
 `forwards` means that as a master it lets CoreDNS only forward, unlike Kairos 0.8.0. `guests` means that it also answers
-on port 53, and for all domains."""
+on port 53, and for all domains. `masters` is the network ID of the cluster whose masters it gives their name."""
 
 REPAIR_INTERVAL = 10.0
 """Seconds between checks of each target: cloud-init rewrites the hosts file, and k3s the Corefile. A lower value
@@ -80,6 +81,7 @@ class Publisher:
         self._redirect = PortRedirect(root)
         self._upstream: Address | None = None
         self._serves_guests = False
+        self._names_masters = False
         self._changed = asyncio.Event()
 
     async def run(self) -> None:
@@ -127,10 +129,12 @@ class Publisher:
             signed = host.signed_values(RECORDS)
             applications = application_records(host)
             records = host.values(RECORDS)
+            masters = master_addresses(host)
             # Most changes of the ledger concern no name, and a new zone validates all of them.
-            if (current := (list(members), dict(records), me.cluster, dict(signed), applications)) != sources:
+            if (current := (list(members), dict(records), me.cluster, dict(signed), applications, masters)) != sources:
                 sources = current
                 self._zone = make_zone(members, records, me.cluster, signed=signed, applications=applications)
+                self._names_masters = add_masters(self._zone, masters)
             self._find_servers(members)
             self._patterns.update(host.values(PATTERNS))
             self._report_faults()
@@ -245,7 +249,8 @@ class Publisher:
     def _announce(self) -> None:
         if self._host.me.role is not None:
             entry = {"port": self._settings.port, "forwards": True, **({"guests": True} if self._serves_guests else {})}
-            self._host.publish(TOPIC, entry if self._bound else None)
+            masters = {"masters": self._host.me.cluster} if self._serves_guests and self._names_masters else {}
+            self._host.publish(TOPIC, {**entry, **masters} if self._bound else None)
 
     async def _answer(self, query: bytes, is_datagram: bool) -> bytes | None:
         from kairos_names.answers import Resolver  # noqa: PLC0415 - dnspython is large; most nodes get no queries

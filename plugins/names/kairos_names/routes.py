@@ -9,6 +9,7 @@ from kairos_app.api.route import Call, Route, json_response
 
 async def _names(call: Call) -> Any:
     from kairos_names.applications import application_records  # noqa: PLC0415 - keeps the agent's start fast
+    from kairos_names.masters import master_addresses, with_masters  # noqa: PLC0415
     from kairos_names.zone import RECORDS, describe_names  # noqa: PLC0415
 
     host = call.control.job_host()
@@ -16,7 +17,8 @@ async def _names(call: Call) -> Any:
         return json_response([])
     signed = host.signed_values(RECORDS)
     applications = application_records(host)
-    return json_response(describe_names(host.members(), host.me.cluster, host.values(""), signed, applications)[0])
+    rows, _ = describe_names(host.members(), host.me.cluster, host.values(""), signed, applications)
+    return json_response(with_masters(rows, master_addresses(host)))
 
 
 ROUTES = (Route("GET", "/api/v1/names", _names, "The DNS names of the network", list[dict[str, Any]]),)

@@ -7,6 +7,7 @@ import re
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
+from kairos_names.masters import add_masters
 from kairos_names.zone import MAX_RECORDS, make_zone
 
 from kairos_core import Member, PeerId
@@ -65,3 +66,12 @@ def test_a_signed_dns_record_overrides_machine_names_and_unsigned_records() -> N
     zone = make_zone([member(1, "db"), member(2, "web.apps")], records, "home", signed=signed)
     assert zone.names == {"db": ("10.1.0.50",), "*.apps": ("10.1.0.7",), "free": ("192.0.2.66",)}
     assert "'shop.apps' is ignored: a signed record covers this name" in zone.faults
+
+
+def test_the_masters_take_their_name_from_an_ingress_but_not_from_a_record() -> None:
+    zone = make_zone([], {}, "home", applications={"masters": ["10.1.0.9"]})
+    assert add_masters(zone, ("10.1.0.1", "10.1.0.2"))
+    assert zone.find("masters") == ("10.1.0.1", "10.1.0.2")
+    zone = make_zone([], {"masters": ["10.1.0.9"]}, "home")
+    assert not add_masters(zone, ("10.1.0.1",))
+    assert zone.find("masters") == ("10.1.0.9",)

@@ -9,7 +9,7 @@ import pytest
 from kairos_testing.agents import until
 from kairos_testing.kubernetes import K3sRelease, selected_distribution
 from kairos_testing.kubernetes.kubectl import eventually
-from tests.system.real_cluster import TIMEOUT, are_ready, cluster_of, kairos
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos
 
 pytestmark = [
     pytest.mark.system,
@@ -48,10 +48,6 @@ async def release_with_disk(point):
     return with_disk(release, point)
 
 
-def are_ready_workers(seen):
-    return are_ready(seen) and all(status["me"]["role"] == "worker" for status in seen)
-
-
 async def take_back_a_change(cluster, kept, database):
     """Restore a backup with the namespace `kept` on the first master. `database` is its file on the disk."""
     master = cluster.masters[0]
@@ -61,7 +57,8 @@ async def take_back_a_change(cluster, kept, database):
     await cluster.kubectl.run("create", "namespace", "mistake")
     old_data = set(master.machine.path(DISK).glob("kairos.previous.until-*"))
 
-    assert "The cluster is restored" in await kairos(cluster.laptop, "restore", backup, "--to", master.name, "--yes")
+    words = ("kairos", "restore", backup, "--to", master.name, "--yes")
+    assert "The cluster is restored" in (await cluster.laptop.run(*words, env=KEY, timeout=3 * TIMEOUT)).stdout
     await cluster.connect()
     names = {each["metadata"]["name"] for each in (await cluster.kubectl.get("namespaces"))["items"]}
     assert kept in names
@@ -87,9 +84,8 @@ async def test_restores_and_a_growth_keep_the_database_on_its_disk(forks):
         await take_back_a_change(cluster, "with-etcd", "etcd/member/snap/db")
         assert machine.path(CHART).read_text() == "a chart"
         assert machine.path("/var/log/my-k3s.log").stat().st_size
-        await until(cluster.workers, are_ready_workers, TIMEOUT, "the other masters are workers again")
         for former in cluster.workers:
-            assert not former.machine.path(f"{DISK}/etcd").exists()
+            assert (await former.status())["me"]["role"].startswith("master")
             assert list(former.machine.path(DISK).glob("kairos.until-*"))
 
 

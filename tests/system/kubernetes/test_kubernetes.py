@@ -4,6 +4,7 @@ import asyncio
 import base64
 import itertools
 import json
+import re
 import shutil
 import signal
 from contextlib import suppress
@@ -82,7 +83,10 @@ async def check_colleague_access(cluster, computer):
 
     viewer, advice = await issue("--role view --ttl 30d")
     await follow(advice)
-    shutil.copy(admin.path("/run/alice.conf"), computer.path("/run/alice.conf"))
+    # For the line DNS, wg-quick needs resolvconf, which the lab lacks.
+    [line] = re.findall("DNS = .*", guest := admin.path("/run/alice.conf").read_text())
+    computer.path("/run/alice.conf").write_text(guest.replace(line, ""))
+    computer.path("/etc/resolv.conf").write_text(f"nameserver {line.split()[-1]}\n")
     await computer.run("wg-quick", "up", "/run/alice.conf", timeout=TIMEOUT)
     pod = (await eventually(lambda: viewer.get("pods"), TIMEOUT))["items"][0]["metadata"]["name"]
     await cluster.kubectl.run("create", "secret", "generic", "private", "--from-literal=pin=1")

@@ -35,8 +35,6 @@ from kairos_sdk.overlay.ula import ULA_PURPOSE, ula_address, ula_subnet
 
 _FIELDS = frozenset({"name", "key", "address", "endpoint", "routes", "keepalive", "allow"})
 
-_DNS_RULES = ("all", "nodes", *GuestAccess.parse(["default", "nodes:53"]).texts)
-"""The access rules with which a guest gets DNS servers."""
 
 UNCHECKED = "unchecked"
 """The field `guest_port` of a node that has not checked its firewall. See `guest_port.py` for the other values."""
@@ -161,7 +159,7 @@ class AdminRequests:
         if "all" not in answer["allow"]:
             found.update(guest_warnings.nft_warnings(nodes))
         if not answer["routes"]:  # a router keeps its own DNS servers
-            found.update(guest_warnings.dns_warnings(nodes, may_use_dns=_may_use_dns(answer["allow"])))
+            found.update(guest_warnings.dns_warnings(nodes, may_use_dns=GuestAccess.parse(answer["allow"]).may_use_dns))
         return found
 
     async def _execute(self, request: Mapping[str, Any]) -> dict[str, Any]:
@@ -399,7 +397,7 @@ class AdminRequests:
 
         Live nodes come first, and then those with a public address, which a phone also reaches away from home.
         """
-        if guest.routes or not _may_use_dns(guest.access.texts):
+        if guest.routes or not guest.access.may_use_dns:
             return []
         leases = self._host.leases(self._node.pool)
         dead = {link.peer for link in self._host.links() if not link.alive}
@@ -456,10 +454,6 @@ def _host_for_guests(hosts: Sequence[str], versions: Container[int]) -> str:
 
 def _is_ipv6(node: Mapping[str, Any]) -> bool:
     return Address.parse(node["endpoint"]).is_ipv6
-
-
-def _may_use_dns(rules: Sequence[str]) -> bool:
-    return any(rule in rules for rule in _DNS_RULES)
 
 
 def _address_of(node: Mapping[str, Any]) -> IPv4Address:
