@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -34,10 +36,13 @@ _DIRECTORY = click.Path(path_type=Path, file_okay=False, resolve_path=True)
 @click.option("--percent", default=100.0, type=click.FloatRange(0, 100), help="Play only this share of the trials.")
 @click.option("--seed", default=1, help="Chooses that share.")
 @click.option("--occurrences", default=1, type=click.IntRange(1), help="How often to strike a step that repeats.")
+@click.option("--distinct", "is_distinct", is_flag=True, help="Strike a step only in the first operation that has it.")
 @click.option("--only", multiple=True, metavar="ID", help="Play only this trial, and show it; may be repeated.")
 @click.option("--results", type=_FILE, help="Append the results here, and leave out the trials that have passed.")
 @click.option("--logs", type=_DIRECTORY, help="Keep the logs of failed trials here.")
-def main(operations: tuple[str, ...], faults: tuple[str, ...], results: Path | None, **given: Any) -> None:
+def main(
+    operations: Sequence[str], faults: Sequence[str], results: Path | None, is_distinct: bool, **given: Any
+) -> None:
     """Let a fault strike each step of some operations, or of all, in virtual time."""
     has_failed = False
     with ExitStack() as stack:
@@ -46,10 +51,18 @@ def main(operations: tuple[str, ...], faults: tuple[str, ...], results: Path | N
         plan = Plan(results=results, faults=tuple(map(Fault, faults or Fault)), passed=passed, **given)
         runner = stack.enter_context(VirtualRunner())
         for operation in operations or OPERATIONS:
+            if is_distinct:
+                plan = replace(plan, played_elsewhere=_played_elsewhere(results, operation))
             has_failed |= not _play(runner, operation, plan)
         rows = [list(map(str, row)) for row in summarize(read_results(results))]
     click.echo(format_columns([name.upper() for name in Summary._fields], rows))
     sys.exit(has_failed)
+
+
+def _played_elsewhere(file: Path, operation: str) -> set[tuple[str, str]]:
+    results = read_results(file)
+    own = {(each.step, each.fault) for each in results if each.operation == operation}  # those may have failed
+    return {(each.step, each.fault) for each in results} - own
 
 
 def _play(runner: VirtualRunner, operation: str, plan: Plan) -> bool:

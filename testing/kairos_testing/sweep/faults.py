@@ -10,8 +10,8 @@ from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.world import World
 from kairos_testing.sweep.plan import Fault
 
-OUTAGES = (2.0, 25.0)
-"""Seconds without power or disk space. The others miss the machine only during the longer outage."""
+OUTAGES = (2.0, 2.0, 25.0)
+"""Seconds without power or disk space. The others miss the machine only during the long one, which costs more CPU time."""
 
 LID_TIME = 150.0
 """Seconds for which the laptop sleeps. That is longer than the timeout of any request."""

@@ -65,6 +65,7 @@ class Plan:
     occurrences: int = 1
     only: Collection[str] = ()  # ids, which override all of the above
     passed: Collection[str] = ()  # the ids of earlier runs, which are left out
+    played_elsewhere: Collection[tuple[str, str]] = ()  # steps with faults, which are left out too
     logs: Path | None = None
 
     def has(self, trial: Trial) -> bool:
@@ -72,6 +73,8 @@ class Plan:
         if self.only:
             return trial.id in self.only
         if trial.fault not in self.faults or trial.occurrence > self.occurrences or trial.id in self.passed:
+            return False
+        if (str(trial.step), trial.fault) in self.played_elsewhere:
             return False
         lot = int.from_bytes(hashlib.sha256(f"{self.seed} {trial.id}".encode()).digest()[:4]) / 2**32
         return 100 * lot < self.percent

@@ -42,7 +42,7 @@ class Summary(NamedTuple):
 
     operation: str
     steps: int  # in the last run without a fault
-    struck: int  # those of them that have had a power cut or a killed command
+    struck: int  # those of them that have had a power cut or a killed command, in any operation
     trials: int
     failures: int  # the trials that have ever failed
     left: int  # those whose last result is a failure
@@ -61,6 +61,7 @@ def latest(results: Sequence[Result]) -> list[Result]:
 
 def summarize(results: Sequence[Result]) -> Iterator[Summary]:
     """Yield the numbers of each operation."""
+    struck = {each.step for each in results if each.fault in MAIN_FAULTS}
     for operation in dict.fromkeys(each.operation for each in results):
         own = [each for each in results if each.operation == operation]
         last = latest(own)
@@ -68,7 +69,7 @@ def summarize(results: Sequence[Result]) -> Iterator[Summary]:
         yield Summary(
             operation=operation,
             steps=len(steps),
-            struck=len(steps & {each.step for each in last if each.fault in MAIN_FAULTS}),
+            struck=len(steps & struck),
             trials=sum(each.fault != UNDISTURBED for each in last),
             failures=len({each.id for each in own if each.failure}),
             left=sum(bool(each.failure) for each in last),
