@@ -11,7 +11,7 @@ from kairos_testing.lifecycle.world import World
 from kairos_testing.sweep.plan import Fault
 
 OUTAGES = (2.0, 2.0, 25.0)
-"""Seconds without power or disk space. The others miss the machine only during the long one, which costs more CPU time."""
+"""Seconds without power or disk space. The others notice only the long outage, which costs more CPU time."""
 
 LID_TIME = 150.0
 """Seconds for which the laptop sleeps. That is longer than the timeout of any request."""

@@ -38,18 +38,18 @@ class Operation:
     require_rest: Callable[[], Awaitable[None]] = _nothing
     target: Host | None = None  # the machine that it is about
     is_idempotent: bool = True  # once it is complete, the same command has nothing to do
+    needs_backup: bool = True  # one that is taken right before it, in case that the master is lost
     is_repair: bool = False  # the invariants do not hold before it
     has_client: bool = False  # it moves the database while the API is in use
 
 
 async def _form(world: World, *, masters: int = 1, workers: int = 1) -> tuple[list[Host], list[Host]]:
-    """Return the masters and workers of a new cluster that has an object and a backup."""
+    """Return the masters and workers of a new cluster that has an object."""
     world.first_masters = masters
     await membership.form_cluster(world)
     await check(world)
     await membership.ensure_workers(world, workers)
     await create_object(world)
-    await backups.back_up(world)
     return await world.masters(), await world.workers()
 
 
@@ -85,6 +85,7 @@ async def restore_elsewhere(world: World) -> Operation:
 
 
 async def _restoring(world: World, target: Host) -> Operation:
+    await backups.back_up(world)
     backup = world.model.backups[-1]
 
     async def record() -> None:
@@ -98,6 +99,7 @@ async def _restoring(world: World, target: Host) -> Operation:
         require_rest=record,
         target=target,
         is_idempotent=False,
+        needs_backup=False,
     )
 
 
@@ -112,6 +114,7 @@ async def rebuild(world: World) -> Operation:
         has_happened=partial(_has_object, world, min(copy.backup.contents.objects)),
         require_rest=partial(rebuilds.require_rebuilt, world, copy, masters, since=time.time()),
         target=masters[0],
+        needs_backup=False,
         is_repair=True,
     )
 
@@ -177,6 +180,7 @@ async def replace_machine(world: World) -> Operation:
     """A worker that has lost its disk is installed again, and takes over its name and its volume."""
     _, [host] = await _form(world)
     await volumes.create(world, host)
+    await backups.back_up(world)
     await membership.switch_off(world, host, loses_disk=True)
     await membership.install(world, host)
 
@@ -184,7 +188,7 @@ async def replace_machine(world: World) -> Operation:
         return [each["name"] for each in await world.members() if each["state"] != "removed"].count(host.name) <= 1
 
     words = ("node", "replace", host.name, "--yes")
-    return Operation(words=words, has_happened=has_no_namesake, target=host, is_repair=True)
+    return Operation(words=words, has_happened=has_no_namesake, target=host, needs_backup=False, is_repair=True)
 
 
 async def move_volume(world: World) -> Operation:
@@ -293,11 +297,13 @@ async def replace_key(world: World) -> Operation:
     change = await apply(world)
     await world.terminal.run(*change.words)
     await change.require_rest()
+    await backups.back_up(world)
     [master] = await world.masters()
     await operator_key.switch_to_new_key(world)
     await operator_key.switch_laptop(world)
     socket = f"unix://{master.machine.path(SOCKET)}"  # as SSH forwards it
-    return replace(await _changing_secret(world, "operator", "adopt", "--yes", "--api", socket), is_idempotent=True)
+    operation = await _changing_secret(world, "operator", "adopt", "--yes", "--api", socket)
+    return replace(operation, is_idempotent=True, needs_backup=False)
 
 
 async def _changing_secret(world: World, *words: str) -> Operation:

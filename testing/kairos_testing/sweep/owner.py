@@ -30,8 +30,9 @@ _JUMP = 27.0
 _JUMPS_AFTER = 45.0
 """Seconds without a change after which time is skipped, since an idle cluster costs CPU time too."""
 
-_SHOWS_ONLY = re.compile(r"kairos (status|doctor|logs|rollout status|(backup|volume|node) list)\b")
+_CHANGES_NOTHING = re.compile(r"kairos (status|doctor|logs|rollout status|backup download|(backup|volume|node) list)\b")
 _GIVES_UP = re.compile(r"kairos (?:node remove|rollout resume .*--skip) (\S+)")
+_NAMED_BACKUP = re.compile(r"The newest that is online, .*: kairos (volume restore .*)")
 _PLACEHOLDER = re.compile(r"\b[A-Z]{2,}\b")
 
 _RISKS = ("two-etcd-members",)
@@ -91,7 +92,7 @@ def _advice(world: World, status: Row) -> Iterator[str]:
     lost = [name for name, host in world.hosts.items() if not host.is_on]
     for finding in _findings(status):
         for command in finding["commands"] if finding["code"] not in _RISKS else ():
-            if not command.startswith("kairos ") or _SHOWS_ONLY.match(command):
+            if not command.startswith("kairos ") or _CHANGES_NOTHING.match(command):
                 continue
             if (given_up := _GIVES_UP.match(command)) is None:
                 yield command
@@ -110,7 +111,9 @@ async def _run(world: World, advice: str, interrupted: Sequence[str]) -> None:
         words += ["--from", world.release(words[2])]
     if "--yes" not in words and "--yes" in await world.terminal.read(*words, "--help"):
         words.append("--yes")
-    await world.terminal.attempt(*words)
+    outcome = await world.terminal.attempt(*words)
+    if outcome.code and (instead := _NAMED_BACKUP.search(outcome.text)):
+        await world.terminal.attempt(*instead[1].split(), "--yes")
 
 
 async def scrap_removed_machines(world: World) -> None:

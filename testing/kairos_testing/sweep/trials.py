@@ -19,6 +19,7 @@ from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.runner import save_logs
+from kairos_testing.lifecycle.steps.backups import back_up
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.world import World
 from kairos_testing.sweep.client import Client
@@ -74,6 +75,8 @@ class Trials:
 
     async def _play(self) -> None:
         world = self._world
+        if self._operation.needs_backup:
+            await back_up(world)
         client = await Client.start(world) if self._operation.has_client else None
         self._interception = Interception(await self._roles(), self._choose)
         outcome = await self._run_command()
