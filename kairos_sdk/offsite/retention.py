@@ -5,28 +5,21 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
-DAILY = 7
-"""The last backup of each of this many days is kept. Only days that have a backup count."""
-
-WEEKLY = 4
-"""The last backup of each of this many weeks is kept. Only weeks that have a backup count."""
-
-_DAY = 86400
-_WEEK = 7 * _DAY
+from kairos_sdk.retention import HOUR, RetentionSettings, first_of_each_period
 
 T = TypeVar("T")
 
 
-def retained(newest_first: Sequence[T], time_of: Callable[[T], float]) -> list[T]:
-    """Return the newest backup, the daily and the weekly ones, in the given order. `time_of` gives a Unix time.
+def retained(newest_first: Sequence[T], time_of: Callable[[T], float], retention: RetentionSettings) -> list[T]:
+    """Return the newest backup, and the last of each day, week and month, in the given order.
 
-    Only newer backups make a backup expire, never the passing of time. The caller decides the order, because after a
-    wrong clock the newest backup need not have the latest time.
+    `time_of` gives a Unix time. The caller decides the order, because after a wrong clock the newest backup need not
+    have the latest time. The copy keeps no hourly backups, since its space costs money.
     """
-    kept: set[int] = set()
-    for length, count in ((_DAY, DAILY), (_WEEK, WEEKLY)):
-        last_of_period: dict[float, int] = {}
-        for position, backup in enumerate(newest_first):
-            last_of_period.setdefault(time_of(backup) // length, position)
-        kept.update(list(last_of_period.values())[:count])
+    positions = range(len(newest_first))
+    kept = set(positions[:1])
+    for length, count in retention.periods.items():
+        if length != HOUR:
+            last = first_of_each_period(positions, lambda position: time_of(newest_first[position]), length)
+            kept.update(list(last.values())[:count])
     return [newest_first[position] for position in sorted(kept)]

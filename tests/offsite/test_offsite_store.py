@@ -17,6 +17,7 @@ from kairos_sdk.offsite.retention import retained
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.worker import Worker
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import RetentionSettings
 
 DAY = 86400
 
@@ -71,15 +72,26 @@ def test_a_destination_passes_through_the_settings_and_hides_its_key():
 
 def test_the_newest_seven_daily_and_four_weekly_backups_are_kept():
     twice_a_day = [half / 2 for half in reversed(range(140))]
-    kept = retained(twice_a_day, lambda day: day * DAY)
+    kept = retained(twice_a_day, lambda day: day * DAY, RetentionSettings())
     assert kept == [69.5, 68.5, 67.5, 66.5, 65.5, 64.5, 63.5, 62.5, 55.5, 48.5]
-    assert retained(kept, lambda day: day * DAY) == kept
-    assert retained([], float) == []
+    assert retained(kept, lambda day: day * DAY, RetentionSettings()) == kept
+    assert retained([], float, RetentionSettings()) == []
+
+
+def test_the_copy_keeps_the_newest_backup_and_the_months_of_the_setting_but_no_hourly_backups():
+    twice_a_day = [half / 2 for half in reversed(range(140))]
+    none = RetentionSettings(daily=0, weekly=0)
+    assert retained(twice_a_day, lambda day: day * DAY, none) == [69.5]
+    monthly = RetentionSettings(daily=0, weekly=0, monthly=12)
+    assert retained(twice_a_day, lambda day: day * DAY, monthly) == [69.5, 58.5, 30.5]
 
 
 def test_a_wrong_clock_or_a_long_pause_expires_no_more_than_one_backup():
     for newest in (0, 9999):
-        assert retained([newest, *range(69, 62, -1)], lambda day: day * DAY) == [newest, *range(69, 63, -1)]
+        assert retained([newest, *range(69, 62, -1)], lambda day: day * DAY, RetentionSettings()) == [
+            newest,
+            *range(69, 63, -1),
+        ]
 
 
 def test_the_speed_limit_holds_after_a_pause_and_reports_progress(monkeypatch):

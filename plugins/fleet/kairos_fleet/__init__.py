@@ -15,7 +15,7 @@ from kairos_core.interfaces.loss import LossHandler
 from kairos_fleet.job import FleetJob, FleetService
 from kairos_fleet.restore.job import RestoreJob
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
-from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
+from kairos_sdk import offsite_settings, retention
 
 if TYPE_CHECKING:
     import click
@@ -23,7 +23,12 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    settings = {"p2p.fleet": FleetSettings, "p2p.backup": BackupSettings, SECTION: OffsiteSettings}
+    settings = {
+        "p2p.fleet": FleetSettings,
+        "p2p.backup": BackupSettings,
+        offsite_settings.SECTION: offsite_settings.OffsiteSettings,
+        retention.SECTION: retention.RetentionSettings,
+    }
     register(NAME, FleetJob, settings=settings, needs_root=False)
     register("fleet-restore", RestoreJob, needs_root=False)
 

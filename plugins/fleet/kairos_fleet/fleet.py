@@ -39,6 +39,7 @@ from kairos_fleet.turns.local_turns import LocalTurns
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
+from kairos_sdk.retention import RetentionSettings
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
@@ -59,7 +60,12 @@ class Fleet:
     """The inventory, files, backups and rollouts of one node. `handlers` maps peer request names to functions."""
 
     def __init__(
-        self, host: JobHost, settings: FleetSettings, backup: BackupSettings, offsite: OffsiteSettings | None = None
+        self,
+        host: JobHost,
+        settings: FleetSettings,
+        backup: BackupSettings,
+        offsite: OffsiteSettings,
+        retention: RetentionSettings,
     ) -> None:
         # A machine that is moved to another cluster, even by mistake, keeps the backups of the previous one.
         scope = hashlib.sha256(host.network_secret("fleet scope") + host.me.cluster.encode()).hexdigest()[:16]
@@ -68,7 +74,7 @@ class Fleet:
         self.agent_run = secrets.token_hex(8)
         self.directory = host.state_directory / "fleet" / scope
         self.settings = settings
-        self._offsite = offsite or OffsiteSettings()
+        self._offsite = offsite
         # Guards the beginning and the end of a trial. A rollout and a first start of Kubernetes may both want one.
         self.trial_lock = threading.Lock()
         self.loaded_settings = b""
@@ -84,7 +90,7 @@ class Fleet:
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         self._expectation = Expectation(host, self.definitions, self.rollouts.actions)
         self.kept_release = KeptRelease(host, self.blobs, self.definitions, self.rollouts)
-        holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store))
+        holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store), retention)
         self.backups = Backups(holdings, self.inventory, backup)
         self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)

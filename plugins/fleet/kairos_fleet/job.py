@@ -11,6 +11,7 @@ from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, Pe
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import RetentionSettings
 
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control
@@ -33,10 +34,17 @@ _NO_BACKUPS = Finding(
 class FleetJob(Job):
     """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
 
-    def __init__(self, settings: FleetSettings, backup: BackupSettings, offsite: OffsiteSettings | None = None) -> None:
+    def __init__(
+        self,
+        settings: FleetSettings,
+        backup: BackupSettings,
+        offsite: OffsiteSettings | None = None,
+        retention: RetentionSettings | None = None,
+    ) -> None:
         self._settings = settings
         self._backup = backup
         self._offsite = offsite or OffsiteSettings()
+        self._retention = retention or RetentionSettings()
         self._host: JobHost | None = None
         self._fleet: Fleet | None = None
         self._opened = asyncio.Event()
@@ -70,7 +78,7 @@ class FleetJob(Job):
         if self._fleet is None:
             from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
 
-            self._fleet = Fleet(self._host, self._settings, self._backup, self._offsite)
+            self._fleet = Fleet(self._host, self._settings, self._backup, self._offsite, self._retention)
             self._opened.set()
         return self._fleet
 

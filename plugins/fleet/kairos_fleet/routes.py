@@ -42,7 +42,8 @@ async def _create(call: Call) -> Response:
     body = _body(call, operation=str, after=int, signature=str)
 
     async def create() -> str:
-        return (await fleet.backups.request(body["after"], body["signature"])).id
+        is_manual = body.get("is_manual") is not False
+        return (await fleet.backups.request(body["after"], body["signature"], is_manual=is_manual)).id
 
     return json_response(await fleet.poll(f"create {body['operation']}", create))
 
@@ -290,6 +291,7 @@ def _document(listed: Listed) -> Document:
         "size": record.blob.size,
         "sha256": record.blob.digest,
         "snapshot": record.snapshot.to_json(),
+        "is_manual": record.is_manual,
         "copies": [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)],
         "record": record.to_json(),
     }

@@ -151,7 +151,7 @@ async def test_kairos_bridge_can_download_and_decrypt_a_backup_after_the_master_
         assert agents.control("one").status().facts["versions"] == f"Kairos {__version__}; Kubernetes fake 1.0"
         assert agents.control("one").status().me.details["kubernetes"] == "fake 1.0"
         assert b"\nkairos_backup_copies 2.0\n" in scrape(agents.control("two")).body
-        assert "on boss, one, two" in (await agents.backup("one", "create")).output
+        assert "on boss, one, two. It is kept for 30 days." in (await agents.backup("one", "create")).output
         await agents.stop("boss")
         await agents.start("laptop", "none")
         await agents.wait_for("laptop", "copies on one, two")

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup import master, packing
-from kairos_fleet.backup.policy import DAY
 from kairos_fleet.backup.record import Listed, request_to_sign
 from kairos_fleet.cli.lost_backups import goes_with, last_backup_warning
 from kairos_fleet.job import FleetJob
@@ -18,6 +17,7 @@ from kairos_fleet.settings import BackupSettings, FleetSettings
 
 from kairos_core import EngineError, EngineState, ExternalDatastoreError, Identity, Role, __version__
 from kairos_sdk.errors import OperationError
+from kairos_sdk.retention import DAY
 from kairos_testing.engines import FakeDatastore
 from kairos_testing.jobs import FakeJobHost, check_job, running
 
@@ -443,3 +443,10 @@ async def test_the_status_notes_that_there_are_no_backups_without_automatic_role
         await asyncio.sleep(0)
         assert [finding.verdict for finding in job.examine()] == verdicts
         assert ("backup" in job.facts()) == bool(verdicts)
+
+
+async def test_a_listing_has_more_backups_than_fit_into_one_answer(network, monkeypatch) -> None:
+    monkeypatch.setattr("kairos_fleet.backup.backups.MAX_RECORDS", 2)
+    boss, worker = await network.with_master("one", hold=False)
+    taken = [(await boss.take()).id for _ in range(5)]
+    assert [name for name, _ in await listed(worker)] == taken[::-1]

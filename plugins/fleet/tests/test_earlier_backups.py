@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from kairos_fleet.backup import earlier, masters
 from kairos_fleet.backup.masters import KnownMasters
-from kairos_fleet.backup.policy import RECENT
 from kairos_fleet.backup.record import Listed
 from kairos_fleet.cli import lost_backups
 from kairos_fleet.routes import _document
@@ -17,6 +16,7 @@ from kairos_fleet.routes import _document
 from kairos_app.api.client import NoAnswerError
 from kairos_core import ClusterInfo, ControlError, Identity, PeerId
 from kairos_core.interfaces.loss import Loss
+from kairos_sdk.retention import RetentionSettings
 
 
 async def remove(network, node) -> None:
@@ -61,7 +61,7 @@ async def test_a_master_takes_over_no_backup_that_has_expired(network) -> None:
     await boss.take()
     await boss.stop()
     network.elect(heir)
-    own = [(await heir.take()).id for _ in range(RECENT)]
+    own = [(await heir.take()).id for _ in range(RetentionSettings().hourly)]
     await has_looked(network, heir)
     assert not heir.backups.catalogue.has_place_for(boss.backups.catalogue.held()[0])
     assert set(heir.held()) == set(own)
@@ -71,7 +71,7 @@ async def test_no_stored_backup_expires_to_give_its_place_to_that_of_a_former_ma
     [boss] = await network.with_master()
     await boss.take()
     between = boss.record()
-    for _ in range(RECENT - 1):
+    for _ in range(RetentionSettings().hourly - 1):
         await boss.take()
     assert not boss.backups.catalogue.has_place_for(between)
 

@@ -4,10 +4,10 @@ import shutil
 
 import pytest
 from kairos_fleet.backup import archive, mirror, mirror_directory
-from kairos_fleet.backup.policy import RECENT
 from kairos_fleet.client.backups import as_ssh_key
 
 from kairos_sdk.errors import OperationError
+from kairos_sdk.retention import RetentionSettings
 
 
 async def test_a_mirror_reports_a_missing_directory_and_then_catches_up(network, tmp_path, monkeypatch):
@@ -31,21 +31,21 @@ async def test_a_mirror_deletes_only_its_own_expired_backups(network, tmp_path):
     directory.mkdir(parents=True)
     for name in ("mine.age", "mine.json"):
         (directory / name).write_text("{}")
-    records = [boss.record(time=number) for number in range(RECENT + 2)]
+    records = [boss.record(time=number) for number in range(RetentionSettings().hourly + 2)]
     for record in records:
-        mirror_directory.store(nas, record, boss.store.path(record.blob))
+        mirror_directory.store(nas, record, boss.store.path(record.blob), RetentionSettings())
     assert {path.stem[-8:] for path in directory.glob("*.age")} == {"mine", *(each.id for each in records[2:])}
-    assert len(list(directory.iterdir())) == 2 * (RECENT + 1)
+    assert len(list(directory.iterdir())) == 2 * (RetentionSettings().hourly + 1)
 
 
 async def test_a_damaged_copy_is_never_kept_and_an_existing_one_is_repaired(network, tmp_path):
     [boss] = await network.with_master()
     record, other = boss.record(), boss.record()
     with pytest.raises(OperationError, match="does not match its hash"):
-        mirror_directory.store(tmp_path, record, boss.store.path(other.blob))
+        mirror_directory.store(tmp_path, record, boss.store.path(other.blob), RetentionSettings())
     assert not list(tmp_path.glob("kairos-*/*"))
     for _ in range(2):
-        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob), RetentionSettings())
         [file] = tmp_path.glob("kairos-*/*.age")
         assert file.read_bytes() == boss.store.path(record.blob).read_bytes()
         shutil.copyfile(boss.store.path(other.blob), file)
@@ -59,24 +59,27 @@ async def test_nothing_is_written_below_a_missing_mount(network, tmp_path, monke
     monkeypatch.setattr("kairos_sdk.host.fstab.FSTAB", tmp_path / "fstab")
     record = boss.record()
     with pytest.raises(OperationError, match="my nas is not mounted"):
-        mirror_directory.store(nas, record, boss.store.path(record.blob))
+        mirror_directory.store(nas, record, boss.store.path(record.blob), RetentionSettings())
     assert not list(nas.iterdir())
 
 
 async def test_records_without_their_files_make_no_backup_expire(network, tmp_path):
     [boss] = await network.with_master()
-    first, *lost, last = [boss.record(time=number) for number in range(RECENT + 1)]
+    first, *lost, last = [boss.record(time=number) for number in range(RetentionSettings().hourly + 1)]
     for record in (first, *lost):
-        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob), RetentionSettings())
     for record in lost:
         next(tmp_path.glob(f"kairos-*/*-{record.id}.age")).unlink()
-    mirror_directory.store(tmp_path, last, boss.store.path(last.blob))
+    mirror_directory.store(tmp_path, last, boss.store.path(last.blob), RetentionSettings())
     assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*")} == {first.id, last.id}
 
 
 async def test_the_backups_of_a_lost_cluster_with_a_higher_generation_displace_no_new_one(network, tmp_path):
     [boss] = await network.with_master()
-    records = [boss.record(time=number, generation=9 if number < RECENT else 0) for number in range(RECENT + 2)]
+    records = [
+        boss.record(time=number, generation=9 if number < RetentionSettings().hourly else 0)
+        for number in range(RetentionSettings().hourly + 2)
+    ]
     for record in records:
-        mirror_directory.store(tmp_path, record, boss.store.path(record.blob))
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob), RetentionSettings())
     assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*.age")} == {each.id for each in records}

@@ -21,6 +21,7 @@ from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import Index, IndexKey, write_index
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import RetentionSettings
 from kairos_testing.seaweedfs import KEEPING_BUCKET, SeaweedFS
 from plugins.volumes.tests.records import signed_record
 from tests.virtual_clock import virtual_clock
@@ -47,7 +48,7 @@ def settings_for(nas, operator, **changes):
 async def copy_all(node, settings, records):
     async with Store(Destination.from_settings(settings)) as store:
         for record in records:
-            copy = Copy(store, settings, record.snapshot.cluster_uid)
+            copy = Copy(store, settings, record.snapshot.cluster_uid, RetentionSettings())
             outcome = await copy.add(record, lambda each=record: node.backups.fetch(each.blob), time.time())
             await copy.delete(outcome.expired)
 
@@ -239,7 +240,9 @@ async def test_an_upload_that_fails_leaves_the_last_copy_whole(network, nas):
     await copy_all(boss, settings, [good])
     async with Store(Destination.from_settings(settings)) as store:
         with pytest.raises(OperationError, match="does not match its hash"):
-            await Copy(store, settings, "uid").add(bad, lambda: boss.backups.fetch(good.blob), time.time())
+            await Copy(store, settings, "uid", RetentionSettings()).add(
+                bad, lambda: boss.backups.fetch(good.blob), time.time()
+            )
     assert stored(nas) == {good.id}
     assert await download(nas) == good.id
 

@@ -2,6 +2,8 @@
 
 from kairos_fleet.offsite.copy import Entry, kept_entries
 
+from kairos_sdk.retention import RetentionSettings
+
 
 def test_the_last_backup_before_an_upgrade_stays_although_older_entries_have_the_commit_of_k3s():
     versions = ["v1.34.2+k3s1", "v1.34.2+k3s1 (c5b15879)", *["v1.33.4+k3s1 (8dac81b2)"] * 2]
@@ -9,6 +11,6 @@ def test_the_last_backup_before_an_upgrade_stays_although_older_entries_have_the
         Entry(id=str(age), file=str(age), time=100 - age, scope="home", version=version, term="1")
         for age, version in enumerate(versions)
     ]
-    kept = kept_entries(entries, recent=1)
+    kept = kept_entries(entries, 1, RetentionSettings())
     assert entries[2] in kept
     assert entries[1] not in kept

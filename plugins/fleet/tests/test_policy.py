@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import replace
 
 import pytest
 from kairos_fleet.backup.health import Health
-from kairos_fleet.backup.policy import DAY, WEEK, may_hold_another, may_hold_offsite, rank_holders, retained
+from kairos_fleet.backup.policy import may_hold_another, may_hold_offsite, rank_holders, retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize
 
 from kairos_core import Identity, Member, PeerId, ProtocolError, Snapshot
 from kairos_sdk.blobs.store import Blob
+from kairos_sdk.retention import DAY, WEEK, RetentionSettings
 
 MASTER = Identity(b"m" * 32)
 SNAPSHOT = Snapshot(engine="k3s", version="v1.33.4", kind="sqlite", cluster_uid="uid", node_name="boss")
@@ -23,10 +25,14 @@ def record(hour: int, **changes: object) -> Record:
     return Record(blob=Blob(f"{hour:064x}", 1), **fields | changes)
 
 
+def kept_of(records, is_held=lambda _: True, unix_now=math.inf, **retention) -> list[Record]:
+    return retained(records, is_held, RetentionSettings(**retention), unix_now)
+
+
 def hourly(hours: int, is_held=lambda _: True) -> list[Record]:
     kept: list[Record] = []
     for hour in range(hours):
-        kept = retained([*kept, record(hour)], is_held)
+        kept = kept_of([*kept, record(hour)], is_held)
     return kept
 
 
@@ -38,12 +44,38 @@ def test_retention_keeps_24_recent_7_daily_and_4_weekly_backups() -> None:
     assert len(kept) == 24 + 6 + 3
 
 
+def test_the_setting_decides_how_many_backups_of_each_period_stay() -> None:
+    kept: list[Record] = []
+    for hour in range(0, 24 * 100, 6):
+        kept = kept_of([*kept, record(hour)], hourly=2, daily=3, weekly=0, monthly=3)
+    days = sorted(each.time // DAY for each in kept)
+    assert days == [58, 89, 97, 98, 99, 99], "the last of February, of March, and of three days, and the two newest"
+
+
+@pytest.mark.parametrize(("days", "is_kept"), [(30, True), (31, False)])
+def test_a_manual_backup_stays_for_30_days(days, is_kept) -> None:
+    manual = record(0, is_manual=True)
+    assert (manual in kept_of([manual, *map(record, range(1, 24 * days + 1))])) == is_kept
+
+
+def test_a_master_whose_clock_is_ahead_does_not_make_a_manual_backup_expire() -> None:
+    manual = record(0, is_manual=True)
+    assert manual in kept_of([manual, record(1), *map(record, range(9000, 9030))], unix_now=2 * DAY)
+
+
+def test_a_script_that_takes_manual_backups_neither_fills_the_disk_nor_displaces_the_first_of_a_day() -> None:
+    records = [record(hour, is_manual=True) for hour in range(24 * 20)]
+    kept = kept_of(records)
+    assert {*records[::24], *records[-100:]} <= set(kept)
+    assert len(kept) < 130
+
+
 def test_a_machine_that_stores_one_backup_a_day_keeps_a_week_of_them() -> None:
     assert sum(each.serial % 24 == 0 for each in hourly(24 * 7, lambda each: each.serial % 24 == 0)) == 7
 
 
 def test_backups_dated_far_in_the_future_do_not_make_newer_backups_expire() -> None:
-    kept = retained([*(record(hour, time=1 << 34) for hour in range(30)), record(30)], lambda _: True)
+    kept = kept_of([*(record(hour, time=1 << 34) for hour in range(30)), record(30)], lambda _: True)
     assert kept[0] == record(30)
 
 
@@ -52,15 +84,14 @@ def test_the_backup_before_an_upgrade_stays_until_the_next_upgrade_and_for_30_da
     kept: list[Record] = []
     for hour in (*range(20), *range(20, 24 * days, 12)):
         snapshot = replace(SNAPSHOT, version=f"v1.{33 + min(hour // 10, 2)}.0")
-        kept = retained([*kept, record(hour, snapshot=snapshot)], lambda _: True)
+        kept = kept_of([*kept, record(hour, snapshot=snapshot)], lambda _: True)
     assert {each.serial for each in kept if each.serial < 20} == expected
 
 
 def test_the_last_backup_of_a_replaced_cluster_is_kept() -> None:
     new = [record(hour, generation=2, time=0, snapshot=replace(SNAPSHOT, cluster_uid="new")) for hour in range(9, 99)]
-    assert [each.serial for each in retained([record(1), record(2), *new], lambda _: True) if each.generation == 1] == [
-        2
-    ]
+    old = [record(1, time=0), record(2, time=0)]
+    assert [each.serial for each in kept_of([*old, *new]) if each.generation == 1] == [2]
 
 
 def test_backup_metadata_is_valid_only_with_its_masters_signature() -> None:
@@ -164,7 +195,7 @@ def test_a_metered_link_carries_one_backup_a_day_that_has_a_copy(is_master_meter
     kept: list[Record] = []
     sent = []
     for hour in range(72):
-        kept = sorted(retained([*kept, record(hour)], lambda _: True), key=lambda each: each.time, reverse=True)
+        kept = sorted(kept_of([*kept, record(hour)], lambda _: True), key=lambda each: each.time, reverse=True)
         for place, each in enumerate(kept):
             if not each.holders and (chosen := may_hold_another(me, each, kept, vans)):
                 kept[place] = replace(each, holders=(chosen[0].peer,))

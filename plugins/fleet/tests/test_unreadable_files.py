@@ -10,6 +10,7 @@ from kairos_fleet.storage import BlobStore
 
 from kairos_core import ClusterInfo, PeerId
 from kairos_sdk.errors import OperationError
+from kairos_sdk.retention import RetentionSettings
 
 
 def test_a_backup_with_unreadable_metadata_stays(tmp_path):
@@ -20,7 +21,7 @@ def test_a_backup_with_unreadable_metadata_stays(tmp_path):
         file.write_bytes(b"old")
         os.utime(file, (0, 0))
     (tmp_path / f"records/{backup.name}.json").mkdir(parents=True)
-    Catalogue(tmp_path / "records", store)
+    Catalogue(tmp_path / "records", store, RetentionSettings())
     store.sweep()
     assert list(store.directory.iterdir()) == [backup]
 
@@ -31,7 +32,7 @@ def test_all_files_stay_if_the_directory_of_the_metadata_is_unreadable(tmp_path)
     backup.write_bytes(b"old")
     os.utime(backup, (0, 0))
     (tmp_path / "records").symlink_to("records")
-    Catalogue(tmp_path / "records", store)
+    Catalogue(tmp_path / "records", store, RetentionSettings())
     store.sweep()
     assert backup.exists()
 

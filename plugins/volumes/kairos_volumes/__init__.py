@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core import Job, PeerService, Register, hookimpl
 from kairos_core.interfaces.loss import LossHandler
-from kairos_sdk.offsite_settings import SECTION, OffsiteSettings
+from kairos_sdk import offsite_settings, retention
 from kairos_volumes.job import VolumesJob, VolumesService
 from kairos_volumes.settings import NAME, VolumeSettings
 
@@ -18,7 +18,12 @@ if TYPE_CHECKING:
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, VolumesJob, settings={"p2p.volumes": VolumeSettings, SECTION: OffsiteSettings}, needs_root=False)
+    settings = {
+        "p2p.volumes": VolumeSettings,
+        offsite_settings.SECTION: offsite_settings.OffsiteSettings,
+        retention.SECTION: retention.RetentionSettings,
+    }
+    register(NAME, VolumesJob, settings=settings, needs_root=False)
 
 
 @hookimpl

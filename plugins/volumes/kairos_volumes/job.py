@@ -14,6 +14,7 @@ from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService
 from kairos_core.model import Command
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
+from kairos_sdk.retention import RetentionSettings
 from kairos_volumes.settings import LOCAL_PATH, NAME, VolumeSettings
 from kairos_volumes.topics import (
     HEALTH,
@@ -36,9 +37,15 @@ DEFAULT_STATE = Path("/var/lib/kairos")
 class VolumesJob(Job):
     """Backs up this node's volumes, holds the backups of other nodes, and on a master directs both."""
 
-    def __init__(self, settings: VolumeSettings | None = None, offsite: OffsiteSettings | None = None) -> None:
+    def __init__(
+        self,
+        settings: VolumeSettings | None = None,
+        offsite: OffsiteSettings | None = None,
+        retention: RetentionSettings | None = None,
+    ) -> None:
         self._settings = settings or VolumeSettings()
         self._offsite = offsite or OffsiteSettings()
+        self._retention = retention or RetentionSettings()
         self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
 
@@ -78,7 +85,7 @@ class VolumesJob(Job):
         if self._parts is None:
             from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
 
-            self._parts = Parts(*self._running, self._settings)
+            self._parts = Parts(*self._running, self._settings, self._retention)
         return self._parts
 
     def examine(self) -> Sequence[Finding]:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar, get_args
 from kairos_core import JobHost, KairosError, PeerId, Stream
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
+from kairos_sdk.retention import RetentionSettings
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.shared_parts import PartName, SharedParts
 
@@ -69,8 +70,14 @@ _HANDLERS: dict[str, Callable[[Parts], _Handler]] = {
 class Parts(SharedParts):
     """The parts on one machine. The first use of a property imports its part, and runs it in the background."""
 
-    def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, settings: VolumeSettings) -> None:
-        super().__init__(host, settings)
+    def __init__(
+        self,
+        host: JobHost,
+        tasks: asyncio.TaskGroup,
+        settings: VolumeSettings,
+        retention: RetentionSettings | None = None,
+    ) -> None:
+        super().__init__(host, settings, retention or RetentionSettings())
         self._tasks = tasks
         self._is_copying_offsite = False
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol
 from kairos_core import Finding, JobHost, PeerId, Stream
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
+from kairos_sdk.retention import RetentionSettings
 from kairos_volumes.peer_client import PeerClient
 from kairos_volumes.settings import NAME, VolumeSettings
 
@@ -50,9 +51,10 @@ class _Transfers(Protocol):
 class SharedParts(ABC):
     """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
-    def __init__(self, host: JobHost, settings: VolumeSettings) -> None:
+    def __init__(self, host: JobHost, settings: VolumeSettings, retention: RetentionSettings) -> None:
         self.host = host
         self.settings = settings
+        self.retention = retention
         self.me = host.identity.peer_id
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []

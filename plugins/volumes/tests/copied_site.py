@@ -9,7 +9,6 @@ import pytest
 from kairos_volumes import orders
 from kairos_volumes.cli import outside_copy
 from kairos_volumes.cli.outside_copy import OutsideCopy
-from kairos_volumes.holding.retention import HOUR
 from kairos_volumes.offsite import copying
 from kairos_volumes.offsite.contents import KIND, Contents
 from kairos_volumes.offsite.copying import copy_volumes
@@ -20,6 +19,7 @@ from kairos_sdk.offsite.destination import parse_destination
 from kairos_sdk.offsite.index import IndexKey, read_index
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import HOUR
 from plugins.volumes.tests.holders import open_site
 from plugins.volumes.tests.records import identity
 

@@ -12,12 +12,12 @@ from kairos_volumes import transfers
 from kairos_volumes.backup import delivery
 from kairos_volumes.backup.copies import Copies
 from kairos_volumes.holding import shelf
-from kairos_volumes.holding.retention import DAY, HOUR, RECENT, WEEK
 from kairos_volumes.holding.room import GIVEN_UP, quota_of
 from kairos_volumes.record import Record
 
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError
+from kairos_sdk.retention import DAY, HOUR, WEEK, RetentionSettings
 from plugins.volumes.tests.holders import open_site
 from plugins.volumes.tests.records import identity, signed_record
 
@@ -59,9 +59,9 @@ async def listed(node, holder, claim=""):
 async def test_a_flood_of_empty_backups_leaves_the_old_ones_complete(site, node, holder):
     old = await node.back_up([holder], b"precious", b"shared")
     site.now += HOUR
-    for number in range(RECENT + 5):
+    for number in range(RetentionSettings().hourly + 5):
         await node.back_up([holder], b"shared", b"%d" % number, time=1 << 34)
-    assert (holder.held()[0], len(holder.held())) == (old, RECENT + 2)
+    assert (holder.held()[0], len(holder.held())) == (old, RetentionSettings().hourly + 2)
     assert holder.file(b"precious").exists()
     assert set(os.listdir(holder.file(b"").parent)) == set(holder.holder._shelf.uses)
 

@@ -9,7 +9,6 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes.cli.outside_copy import is_outside_copy
 from kairos_volumes.cli.restoring import restore
-from kairos_volumes.holding.retention import DAY, HOUR
 from kairos_volumes.offsite import copying, writer
 from kairos_volumes.offsite.copying import Outcome
 from kairos_volumes.restic import release
@@ -21,6 +20,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite import writer_queue
 from kairos_sdk.offsite.index import Index, IndexKey, write_index
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import DAY, HOUR
 from plugins.volumes.tests.copied_site import KEY, read_back, world
 from plugins.volumes.tests.records import identity
 from tests.virtual_clock import virtual_clock

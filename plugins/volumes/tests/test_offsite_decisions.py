@@ -2,13 +2,13 @@
 
 import pytest
 from kairos_volumes.catalog.backups import taken_by
-from kairos_volumes.holding.retention import DAY
 from kairos_volumes.offsite.contents import Copied, deletable, is_forgotten, kept_backups
 from kairos_volumes.offsite.report import LATE, findings_of, last_run, offsite_findings
 from kairos_volumes.record import Record
 from kairos_volumes.topics import OFFSITE
 
 from kairos_core import ClusterInfo, Member, PeerId, Severity
+from kairos_sdk.retention import DAY, RetentionSettings
 from kairos_testing.jobs import FakeJobHost
 from plugins.volumes.tests.records import identity, signed_record
 
@@ -21,14 +21,25 @@ def copied(age, **fields):
 
 def test_seven_daily_and_four_weekly_backups_stay_whatever_their_records_say():
     backups = [copied(days * DAY, time=days) for days in range(40)]
-    assert [(NOW - each.time) // DAY for each in kept_backups(backups, ())] == [0, 1, 2, 3, 4, 5, 6, 7, 14, 21]
+    assert [(NOW - each.time) // DAY for each in kept_backups(backups, (), RetentionSettings())] == [
+        0,
+        1,
+        2,
+        3,
+        4,
+        5,
+        6,
+        7,
+        14,
+        21,
+    ]
 
 
 def test_the_last_good_backup_the_one_before_a_break_and_that_of_an_earlier_claim_stay():
     expired, before_break, earlier_claim = copied(4), copied(5), copied(6, uid="earlier")
     newest = copied(1, missing="a file", before_break=before_break.record.id)
     backups = [newest, copied(3), expired, before_break, earlier_claim]
-    assert kept_backups(backups, ()) == [each for each in backups if each != expired]
+    assert kept_backups(backups, (), RetentionSettings()) == [each for each in backups if each != expired]
 
 
 def test_wrong_clocks_do_not_change_which_backups_existed_at_a_time():

@@ -5,19 +5,9 @@ import random
 from dataclasses import replace
 
 import pytest
-from kairos_volumes.holding.retention import (
-    BREAKS,
-    DAY,
-    HOUR,
-    PERIODS,
-    RECENT,
-    WEEK,
-    Entry,
-    Series,
-    in_order,
-    is_forgotten,
-    retained,
-)
+from kairos_volumes.holding.retention import BREAKS, Entry, Series, in_order, is_forgotten, retained
+
+from kairos_sdk.retention import DAY, HOUR, WEEK, RetentionSettings
 
 START = 3000 * WEEK
 DB = Series("node", "uid-db", "default/db")
@@ -35,12 +25,12 @@ def hourly(start, hours, **fields):
     return [entry(start + hour * HOUR, **fields) for hour in range(hours)]
 
 
-def after(entries, held=()):
+def after(entries, held=(), **settings):
     """Return the backups that remain if a holder expires some after each new one."""
     held = list(held)
     for new in entries:
         held = in_order([*held, new])
-        kept = retained({DB: held})
+        kept = retained({DB: held}, RetentionSettings(**settings))
         held = [each for each in held if each.digest in kept]
     return held
 
@@ -65,7 +55,7 @@ def test_a_flood_displaces_no_more_than_the_passing_time_does(seed):
     flooded = after(lies, honest)
     assert set(after(hourly(now, seconds // HOUR + 1), honest)) & set(honest) <= set(flooded)
     assert honest[0] in flooded
-    assert len(flooded) <= RECENT + 2 * sum(PERIODS.values()) + 2 * BREAKS + 1
+    assert len(flooded) <= RetentionSettings().hourly + 2 * sum(RetentionSettings().periods.values()) + 2 * BREAKS + 1
 
 
 def test_a_long_absence_deletes_no_more_than_one_new_backup_does():
@@ -99,27 +89,45 @@ def test_the_last_good_backup_before_a_break_stays_also_after_the_volume_has_gro
 def test_the_backups_that_the_newest_one_names_stay_also_with_another_author():
     old = hourly(START, 3)
     new = entry(START + WEEK, names=(old[1].id,))
-    kept = retained({DB: old, DB._replace(author="successor"): [new]}, retired=[DB])
+    kept = retained({DB: old, DB._replace(author="successor"): [new]}, RetentionSettings(), retired=[DB])
     assert kept.keys() == {old[1].digest, old[2].digest, new.digest}
 
 
 def test_the_last_good_backup_stays_if_only_its_arrival_shows_that_it_is_the_last():
     last = entry(START + WEEK, time=0)
     history = [last, *hourly(START, 2)]
-    assert last.digest in retained({DB: history}, retired=[DB])
+    assert last.digest in retained({DB: history}, RetentionSettings(), retired=[DB])
 
 
 def test_a_damaged_backup_does_not_replace_the_last_good_one():
     history = [*hourly(START, 2), entry(START + 2 * HOUR, is_damaged=True)]
-    assert retained({DB: history}, retired=[DB]).keys() == {each.digest for each in history[1:]}
+    assert retained({DB: history}, RetentionSettings(), retired=[DB]).keys() == {each.digest for each in history[1:]}
+
+
+def test_the_setting_decides_how_many_backups_of_each_period_stay():
+    held = after([entry(hour * HOUR) for hour in range(0, 24 * 100, 6)], hourly=2, daily=2, weekly=0, monthly=3)
+    assert [each.time / DAY for each in held] == [31, 59, 90, 98, 99, 99.5, 99.75]
+
+
+@pytest.mark.parametrize(("days", "is_kept"), [(30, True), (31, False)])
+def test_a_manual_backup_stays_for_30_days(days, is_kept):
+    first = entry(START)
+    manual = entry(START + 1, is_manual=True)
+    assert (manual in after(hourly(START + HOUR, 24 * days), [first, manual])) == is_kept
+
+
+def test_a_node_cannot_make_a_manual_backup_expire_with_false_times():
+    first = entry(START)
+    manual = entry(START + 1, is_manual=True)
+    assert manual in after(hourly(START + HOUR, 200, time=1 << 34, is_manual=True), [first, manual])
 
 
 def test_the_backups_of_a_group_stay_together():
     data = [entry(START + n, group=f"g{n}", is_good=n <= 5) for n in range(100)]
     log = [entry(START + n, group=f"g{n}") for n in range(100)]
-    kept = retained({DB: data, WAL: log})
+    kept = retained({DB: data, WAL: log}, RetentionSettings())
     groups = [[each.group for each in history if each.digest in kept] for history in (data, log)]
-    assert groups[0] == groups[1] == ["g0", "g5", *(f"g{n}" for n in range(100 - RECENT, 100))]
+    assert groups[0] == groups[1] == ["g0", "g5", *(f"g{n}" for n in range(100 - RetentionSettings().hourly, 100))]
 
 
 def test_copies_with_false_ages_displace_nothing_from_elsewhere():

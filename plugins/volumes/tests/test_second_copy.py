@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from kairos_volumes.backup import second_copy
 from kairos_volumes.backup.history import History
-from kairos_volumes.holding.retention import HOUR
 from kairos_volumes.record import Record
 
+from kairos_sdk.retention import HOUR
 from plugins.volumes.tests.test_repair import node, site
 
 __all__ = ["node", "site"]

@@ -42,6 +42,9 @@ _SEE_STATUS = ". See: kairos status"
 MAX_RECORDS = 64
 """Records in one machine's answer. The signature of each must be verified."""
 
+MAX_PAGES = 20
+"""Answers that one machine may use for its records. That is enough for the longest `p2p.retention`."""
+
 COPY_TIMEOUT = 30.0
 """Seconds for which the answer to a request for a backup waits for its copies."""
 
@@ -97,12 +100,12 @@ class Backups:
         """Show in the status that a backup has passed `kairos backup test` on this master."""
         await self._master_duties().note_passed_test()
 
-    async def request(self, after: int, signature: str = "") -> Record:
+    async def request(self, after: int, signature: str = "", *, is_manual: bool = True) -> Record:
         """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises OperationError."""
         seen = self.announcements
         me = self.host.me.peer
         seen.update()
-        request = {"request": "create", "after": after, "signature": signature}
+        request = {"request": "create", "after": after, "signature": signature, "is_manual": is_manual}
         problems = []
         for peer in sorted(self.host.online_masters(), key=lambda peer: (peer != me, peer not in seen.newest)):
             try:
@@ -238,15 +241,20 @@ class Backups:
         return self._duties
 
     async def _records_of(self, peer: PeerId) -> list[Record]:
+        records: list[Record] = []
         with suppress(KairosError, TimeoutError):
             async with asyncio.timeout(LIST_TIMEOUT):
-                values = (await ask(self.host, peer, {"request": "records"})).get("records")
-            if isinstance(values, list):
-                return [record for value in values[:MAX_RECORDS] if (record := self.announcements.valid(value))]
-        return []
+                for page in range(MAX_PAGES):
+                    answer = await ask(self.host, peer, {"request": "records", "skip": page * MAX_RECORDS})
+                    if isinstance(values := answer.get("records"), list):
+                        records += filter(None, map(self.announcements.valid, values[:MAX_RECORDS]))
+                    if not answer.get("more"):
+                        break
+        return records
 
     async def _serve_records(self, stream: Stream, request: Message) -> Message:
-        return {"records": [record.to_json() for record in self.catalogue.held()[:MAX_RECORDS]]}
+        rest = self.catalogue.held()[number(request, "skip") if "skip" in request else 0 :]
+        return {"records": [record.to_json() for record in rest[:MAX_RECORDS]], "more": len(rest) > MAX_RECORDS}
 
     async def _serve_hold(self, stream: Stream, request: Message) -> Message:
         seen = self.announcements
@@ -287,7 +295,7 @@ class Backups:
                     "master"
                 )
         duties = self._master_duties()
-        record, _ = await duties.create(after=after)
+        record, _ = await duties.create(after=after, is_manual=request.get("is_manual") is not False)
         await duties.wait_for_copies(COPY_TIMEOUT)
         return {"record": record.to_json()}
 

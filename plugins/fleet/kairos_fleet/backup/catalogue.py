@@ -11,6 +11,7 @@ import fnmatch
 import json
 import logging
 import os
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -23,6 +24,7 @@ from kairos_fleet.storage import BlobStore
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
+from kairos_sdk.retention import RetentionSettings
 
 logger = logging.getLogger(__name__)
 
@@ -30,9 +32,12 @@ logger = logging.getLogger(__name__)
 class Catalogue:
     """A directory with one metadata file per backup. It includes newer backups that only other machines store."""
 
-    def __init__(self, directory: Path, store: BlobStore, shared_key: PeerId | None = None) -> None:
+    def __init__(
+        self, directory: Path, store: BlobStore, retention: RetentionSettings, shared_key: PeerId | None = None
+    ) -> None:
         self._directory = directory
         self._store = store
+        self._retention = retention
         self._records: dict[str, Record] = {}
         self._lock = asyncio.Lock()
         self.shared_key = shared_key
@@ -66,10 +71,11 @@ class Catalogue:
 
     def has_place_for(self, record: Record) -> bool:
         """Return True if a copy of this backup would not expire at once, and would make no stored one expire."""
-        records = (self._records | {record.blob.digest: record}).values()
-        newest_first = sorted(records, key=lambda each: each.rank, reverse=True)
+        known = (self._records | {record.blob.digest: record}).values()
+        newest_first = sorted(known, key=lambda each: each.rank, reverse=True)
         stored = {record.blob, *(each.blob for each in self.held())}
-        kept = retained(without_readable(newest_first, self.shared_key), lambda each: each.blob in stored)
+        records = without_readable(newest_first, self.shared_key)
+        kept = retained(records, lambda each: each.blob in stored, self._retention, time.time())
         return stored <= {each.blob for each in kept}
 
     def make_room(self, record: Record) -> None:
@@ -117,7 +123,7 @@ class Catalogue:
 
     def _retained(self) -> list[Record]:
         records = without_readable(self.records(), self.shared_key)
-        return retained(records, lambda record: self._store.has(record.blob))
+        return retained(records, lambda record: self._store.has(record.blob), self._retention, time.time())
 
     def _remove(self, record: Record) -> None:
         del self._records[record.blob.digest]

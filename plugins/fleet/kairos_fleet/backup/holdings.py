@@ -17,6 +17,7 @@ from kairos_sdk.backup_keys import token_key
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.entries import publish_entry
+from kairos_sdk.retention import RetentionSettings
 
 logger = logging.getLogger(__name__)
 
@@ -27,13 +28,16 @@ class Holdings:
     The name of `directory` (the scope) identifies the network and the cluster that the backups belong to.
     """
 
-    def __init__(self, host: JobHost, blobs: Blobs, directory: Path, definition: BackupDefinition) -> None:
+    def __init__(
+        self, host: JobHost, blobs: Blobs, directory: Path, definition: BackupDefinition, retention: RetentionSettings
+    ) -> None:
         self.host = host
         self.blobs = blobs
+        self.retention = retention
         self.scope = directory.name
         self.work_directory = directory / "work"
         delete_tree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
-        self.catalogue = Catalogue(directory / "records", blobs.store, token_key(host).peer_id)
+        self.catalogue = Catalogue(directory / "records", blobs.store, retention, token_key(host).peer_id)
         self.masters = KnownMasters(directory / "masters.json")
         self.announcements = Announcements(host, self.masters, self.scope)
         self.announcements.update()

@@ -187,7 +187,9 @@ class MasterDuties:
             async with asyncio.timeout(timeout):
                 await self._copied.wait()
 
-    async def create(self, *, final: bool = False, after: int | None = None) -> tuple[Record, str]:
+    async def create(
+        self, *, final: bool = False, after: int | None = None, is_manual: bool = False
+    ) -> tuple[Record, str]:
         """Take a backup, and return its metadata and its decryption key. Raises KairosError.
 
         `final` stops the API server of a paused cluster first. With `after`, refuse if a higher serial exists.
@@ -213,7 +215,9 @@ class MasterDuties:
                 raise OperationError("another backup was taken in the meantime. See: kairos backup list")
             try:
                 async with asyncio.timeout(LONGEST_BACKUP):
-                    record, key = await self._take(datastore, cluster, self._next_serial(after or 0), final=final)
+                    record, key = await self._take(
+                        datastore, cluster, self._next_serial(after or 0), final=final, is_manual=is_manual
+                    )
             except TimeoutError:
                 raise OperationError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
@@ -227,7 +231,7 @@ class MasterDuties:
             return record, key
 
     async def _take(
-        self, datastore: Datastore, cluster: ClusterInfo, serial: int, *, final: bool
+        self, datastore: Datastore, cluster: ClusterInfo, serial: int, *, final: bool, is_manual: bool
     ) -> tuple[Record, str]:
         holdings = self._holdings
         work = self._holdings.work_directory
@@ -259,6 +263,7 @@ class MasterDuties:
             recipient=recipient,
             targets=targets,
             omitted=describe_omitted(holdings.definition.omitted),
+            is_manual=is_manual,
             sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
         ).sign(self._host.identity)
         holdings.catalogue.make_room(record)

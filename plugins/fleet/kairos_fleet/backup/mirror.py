@@ -6,6 +6,7 @@ import asyncio
 import json
 import logging
 import sys
+from dataclasses import asdict
 from itertools import islice
 
 from kairos_core import Finding, JobHost, KairosError, Severity
@@ -92,7 +93,8 @@ def mirror_findings(host: JobHost) -> list[Finding]:
 async def _copy(backups: Backups, record: Record) -> None:
     file = await backups.fetch(record.blob, (*record.holders, record.master))
     owner = copy_owner(backups.host, record.scope)
-    arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file), owner)
+    retention = json.dumps(asdict(backups.holdings.retention))
+    arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file), retention, owner)
     command = (sys.executable, "-P", "-m", "kairos_fleet.backup.mirror_directory", *arguments)
     code, _, errors = await complete_program(*command, timeout=TIMEOUT)
     if code:

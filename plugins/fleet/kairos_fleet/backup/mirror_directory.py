@@ -23,9 +23,10 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.files import file_digest, make_directory, private, write_file
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.directory import require_mounted
+from kairos_sdk.retention import RetentionSettings
 
 
-def store(mirror: Path, record: Record, source: Path, owner: str = "") -> None:
+def store(mirror: Path, record: Record, source: Path, retention: RetentionSettings, owner: str = "") -> None:
     """Copy a backup, and then delete those that have expired. Other files are left alone. Raises OperationError."""
     with disk_errors(f"write to {mirror}"):
         require_mounted(mirror)
@@ -37,7 +38,8 @@ def store(mirror: Path, record: Record, source: Path, owner: str = "") -> None:
         write_file(file.with_suffix(".json"), json.dumps(record.to_json()).encode())
         # A record without its file replaces nothing. Nor do those of a cluster that had reached a higher generation.
         found = {path: each for path, each in _records(directory) if each.rank <= record.rank}
-        kept = retained((each for path, each in found.items() if _has_file(path, each)), lambda _: True)
+        stored = [each for path, each in found.items() if _has_file(path, each)]
+        kept = retained(stored, lambda _: True, retention, time.time())
         for path in (path for path, each in found.items() if each not in kept):
             path.with_suffix(".age").unlink(missing_ok=True)
             path.unlink()
@@ -64,8 +66,15 @@ def _records(directory: Path) -> Iterator[tuple[Path, Record]]:
             yield path, Record.from_json(json.loads(file.read(1 << 16)))
 
 
-if __name__ == "__main__":
+def main() -> None:
+    """Call `store` with the arguments of the process. The record and the retention are in JSON."""
+    mirror, record, source, retention, owner = sys.argv[1:]
     try:
-        store(Path(sys.argv[1]), Record.from_json(json.loads(sys.argv[2])), Path(sys.argv[3]), *sys.argv[4:])
+        settings = RetentionSettings(**json.loads(retention))
+        store(Path(mirror), Record.from_json(json.loads(record)), Path(source), settings, owner)
     except KairosError as error:
         sys.exit(str(error))
+
+
+if __name__ == "__main__":
+    main()

@@ -46,6 +46,7 @@ class Record:
     backup's own age key, sealed for `recipient`. `holders` are the members that the master has given a copy.
     `targets` are those of the cluster's definition, or None if the stored record has none.
     `omitted` names what the masters' settings need and the backup lacks.
+    `is_manual` is True if the user has asked for the backup.
     """
 
     blob: Blob
@@ -61,6 +62,7 @@ class Record:
     holders: tuple[PeerId, ...] = ()
     targets: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
     omitted: str = ""
+    is_manual: bool = False
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 
@@ -90,6 +92,7 @@ class Record:
             "holders": [str(peer) for peer in self.holders],
             **({} if self.targets is None else {"targets": self.targets}),
             **({"omitted": self.omitted} if self.omitted else {}),
+            **({"is_manual": True} if self.is_manual else {}),
         }
         text = json.dumps(content, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
@@ -136,6 +139,7 @@ def _verified(text: str, signature: str) -> Record | None:
             holders=tuple(map(PeerId.parse, content["holders"][:MAX_HOLDERS])),
             targets=read_targets(content["targets"]) if "targets" in content else None,
             omitted=clean(content.get("omitted"), MAX_OMITTED),
+            is_manual=content.get("is_manual") is True,
             text=text,
             signature=signature,
         )

@@ -24,6 +24,7 @@ from kairos_fleet.client.backups import BackupClient, BackupFile, MissingKeyErro
 from kairos_fleet.recovery.database import NO_OBJECTS
 from kairos_fleet.recovery.outside import absolute
 from kairos_sdk.errors import OperationError
+from kairos_sdk.retention import MANUAL_DAYS
 from kairos_sdk.text import format_age, format_size
 
 VOLUMES = "Backups contain the cluster's objects and keys. For the data in volumes, see: kairos volume list"
@@ -98,10 +99,12 @@ def list_backups(
 @api_option
 @json_option
 def create(api: str | None, as_json: bool, timeout: float | None = None) -> None:
-    """Take a backup now. Needs the operator key, except on a master."""
-    listed = BackupClient(ApiClient(api), timeout).create()
+    """Take a backup now, which is kept for 30 days. Needs the operator key, except on a master."""
+    listed = BackupClient(ApiClient(api), timeout).create(is_manual=True)
     record = listed.record
     text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}."
+    if record.is_manual:
+        text += f" It is kept for {MANUAL_DAYS} days."
     copies = [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)]
     document = {"id": record.id, "time": record.time, "size": record.blob.size, "copies": copies}
     _print_result(

@@ -20,6 +20,7 @@ from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_
 from kairos_sdk.offsite.retention import retained
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
+from kairos_sdk.retention import RetentionSettings
 
 KIND = "datastore"
 
@@ -80,10 +81,10 @@ def _read_entry(content: Mapping[str, Any]) -> Entry:
     return Entry(**{key.name: values[key.name] for key in fields(Entry)})
 
 
-def kept_entries(newest_first: Sequence[Entry], recent: int) -> list[Entry]:
+def kept_entries(newest_first: Sequence[Entry], recent: int, retention: RetentionSettings) -> list[Entry]:
     """Return the backups to keep. They include the last before an upgrade and before a restore, to undo either."""
     newest = newest_first[0]
-    kept = {*newest_first[:recent], *retained(newest_first, lambda each: each.time)}
+    kept = {*newest_first[:recent], *retained(newest_first, lambda each: each.time, retention)}
     kept.update([each for each in newest_first if each.release != newest.release][:1])
     kept.update([each for each in newest_first if each.term != newest.term][:1])
     return [each for each in newest_first if each in kept]
@@ -100,8 +101,9 @@ def is_superseded(entry: Entry, newest: Entry, unix_now: float) -> bool:
 class Copy:
     """A copy as its writer sees it. `cluster_uid` is the result of `claim_copy`. All methods raise KairosError."""
 
-    def __init__(self, store: Store, settings: OffsiteSettings, cluster_uid: str) -> None:
+    def __init__(self, store: Store, settings: OffsiteSettings, cluster_uid: str, retention: RetentionSettings) -> None:
         self._store = store
+        self._retention = retention
         self._settings = settings
         self._uid = cluster_uid
         self._key = IndexKey.from_settings(settings)
@@ -126,7 +128,7 @@ class Copy:
         unlisted = [each.file for each in earlier if each.file not in present]
         lost = [name for name in unlisted if not await self._store.verify(name, files[name])]
         recent = RECENT_WITH_KEEP_ALL if self._settings.keep_all else RECENT
-        kept = kept_entries([entry, *(each for each in earlier if each.file not in lost)], recent)
+        kept = kept_entries([entry, *(each for each in earlier if each.file not in lost)], recent, self._retention)
 
         content: dict[str, object] = {"backups": [asdict(each) for each in kept]}
         named = {each.file: files[each.file] for each in kept}

@@ -145,7 +145,7 @@ class Writer:
             if self._report.backup:
                 await require_copy(store)
             name = await claim_copy(store, record.snapshot.cluster_uid, owner, IndexKey.from_settings(settings))
-            copy = Copy(store, settings, name)
+            copy = Copy(store, settings, name, self._backups.holdings.retention)
             files = SetupFiles(self._host, store, settings, name)
             if self._release:
                 files.include_release(self._release.files_for(record.targets or {}), self._release.store)

@@ -12,6 +12,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.output import print_line
 from kairos_app.cli.progress import confirm, duration_option, no_wait_option, timeout_option, yes_option
 from kairos_core import ControlError
+from kairos_sdk.retention import MANUAL_DAYS
 from kairos_volumes.advice import mount_or_restore, start_or_restore
 from kairos_volumes.catalog.backups import Backup, Document, format_time
 from kairos_volumes.cli.backup_watch import BackupWatch
@@ -34,14 +35,18 @@ claim_argument = click.argument("claim", callback=parse_claim)
 @no_wait_option("Return when the backup is ordered.")
 @api_option
 def backup(claim: str, wait: float, api: str | None, accept: bool = False, no_wait: bool = False) -> None:
-    """Back up a volume now, with the other claims of its pods. The pods pause briefly."""
+    """Back up a volume now, with the other claims of its pods. The pods pause briefly.
+
+    The backup is kept for 30 days.
+    """
     client = VolumeClient(api)
     application = client.application(claim)
     if no_wait:
         _send_order(client, application.volume, secrets.token_hex(4), accepts=accept)
         print_line(f"A backup of {claim} is ordered. To see it: kairos volume list {claim}")
-        return
-    take_backups(client, application.frozen_with(application.volume), wait, accepts=accept)
+    else:
+        take_backups(client, application.frozen_with(application.volume), wait, accepts=accept)
+    print_line(f"This backup is kept for {MANUAL_DAYS} days.")
 
 
 def take_backups(

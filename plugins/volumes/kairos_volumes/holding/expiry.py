@@ -17,17 +17,17 @@ from kairos_core.host.damaged_files import read_json
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.files import write_file
+from kairos_sdk.retention import HOUR, WEEK
 from kairos_volumes import orders
 from kairos_volumes.holding.retention import (
-    HOUR,
     PROTECTED,
-    WEEK,
     Entry,
     Series,
     groups,
     in_order,
     is_forgotten,
     retained,
+    young_manual,
 )
 from kairos_volumes.holding.shelf import Shelf
 from kairos_volumes.shared_parts import SharedParts
@@ -40,8 +40,8 @@ RETIRE_AFTER = 5 * WEEK
 MAX_DELETED = 300
 """Deleted backups of a claim that a holder remembers, so that it takes no copy of them."""
 
-MAX_HISTORY = 400
-"""Backups of a series beyond which a holder takes no more copies. An honest series has about 35."""
+MAX_SURPLUS = 365
+"""Backups of a series, beyond one for each period of `p2p.retention`, at which a holder takes no more copies."""
 
 _SHORT = 16  # hexadecimal digits that name a deleted backup
 
@@ -51,6 +51,7 @@ class Expiry:
 
     def __init__(self, parts: SharedParts, shelf: Shelf) -> None:
         self._host = parts.host
+        self._retention = parts.retention
         self._shelf = shelf
         self._file = parts.directory / "holder/expiry.json"
         self._forgotten: dict[str, float] = {}
@@ -85,15 +86,15 @@ class Expiry:
             new = [each for each in entries if not self.has_deleted(claim, each.digest)]
             if before and before != forgotten:
                 new = [each for each in new if not is_forgotten(each, before, time.time())]
-            if len(history) < MAX_HISTORY:
+            if len(history) < sum(self._retention.periods.values()) + MAX_SURPLUS:
                 histories[series] = in_order([*history, *new])
                 offered |= {each.digest for each in new}
-        return offered & retained(histories, self._retired(histories)).keys()
+        return offered & retained(histories, self._retention, self._retired(histories)).keys()
 
     def worth(self, claim: str) -> dict[str, float]:
         """Return the result of `retained` for a claim and those that were frozen with it."""
         histories = self._shelf.related(claim)
-        return retained(histories, self._retired(histories))
+        return retained(histories, self._retention, self._retired(histories))
 
     async def expire(self, claim: str) -> None:
         """Delete the expired backups of a claim, and of those that were frozen with it."""
@@ -142,16 +143,17 @@ class Expiry:
         """Delete the least valuable backups of a series, but only if the bytes that this frees are enough.
 
         A compromised node could use this to erase its history. So it costs at most one hourly backup each hour, one
-        daily backup each day and one weekly backup each week, as new backups do.
+        daily backup each day and one weekly backup each week, as new backups do. Manual backups go last.
         """
         worth = self.worth(series.claim)
         now = time.monotonic()
         paid = dict(self._paid_until.get(series, {}))
         surplus = [entry for entry in self._shelf.history(series) if worth.get(entry.digest, 0) != PROTECTED]
+        manual = set(young_manual(self._shelf.history(series)))
         chosen = []
         released: Counter[str] = Counter()
         freed = 0
-        for entry in sorted(surplus, key=lambda each: worth.get(each.digest, 0)):
+        for entry in sorted(surplus, key=lambda each: (each in manual, worth.get(each.digest, 0))):
             period = worth.get(entry.digest, 0)
             until = paid.get(period, now - period)
             if until > now:

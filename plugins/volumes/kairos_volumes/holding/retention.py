@@ -3,8 +3,8 @@
 Backups expire by count, and never by age. So neither a long absence nor a wrong clock deletes any.
 
 A node that is compromised can send any number of backups, with any time in them. So the *first* backup of each hour,
-day and week stays: later ones cannot take its place. The holder's clock and the node's each choose their own, so one
-right clock is enough.
+day, week and month stays: later ones cannot take its place. The holder's clock and the node's each choose their own, so
+one right clock is enough.
 """
 
 from __future__ import annotations
@@ -13,19 +13,11 @@ import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
+from operator import attrgetter
 from typing import NamedTuple
 
+from kairos_sdk.retention import DAY, HOUR, RetentionSettings, first_of_each_period, kept_manual
 from kairos_volumes.record import Record, has_shrunk, latest_date
-
-HOUR = 3600
-DAY = 24 * HOUR
-WEEK = 7 * DAY
-
-RECENT = 24
-"""The number of the latest backups that are kept."""
-
-PERIODS = {HOUR: 24, DAY: 7, WEEK: 4}
-"""For each length of time, the number of the latest such periods whose first backup is kept."""
 
 BREAKS = 3
 """The number of the latest breaks in the data whose preceding backups are kept. Each may cost a volume's size."""
@@ -41,6 +33,8 @@ CLOCK_SLACK = HOUR
 
 FAR_FUTURE = 365 * DAY
 """Seconds by which a time must be ahead to count as false. Otherwise, such a backup could never be forgotten."""
+
+_CLOCKS = (attrgetter("arrival"), attrgetter("time"))
 
 
 class Series(NamedTuple):
@@ -77,6 +71,8 @@ class Entry:
     """The holder from which it was copied, or empty if its node has sent it."""
     is_damaged: bool = False
     clock: int = 0
+    is_manual: bool = False
+    """True if a command has asked for it."""
 
     @staticmethod
     def of(record: Record, arrival: float, place: int, source: str = "") -> Entry:
@@ -86,6 +82,7 @@ class Entry:
             group=record.group,
             time=record.time,
             clock=record.clock,
+            is_manual=bool(record.order),
             size=record.size,
             directory=record.directory,
             is_good=record.is_good,
@@ -116,7 +113,7 @@ def next_place(history: Sequence[Entry], time: int) -> int:
     return max(time, history[-1].place + 1) if history else time
 
 
-def retained(histories: Histories, retired: Collection[Series] = ()) -> dict[str, float]:
+def retained(histories: Histories, retention: RetentionSettings, retired: Collection[Series] = ()) -> dict[str, float]:
     """Return the worth of each backup to keep, by digest: `PROTECTED`, the period that it stands for, or 0.
 
     `histories` must include all series that share a claim or a group. A `retired` one keeps only what is protected.
@@ -125,7 +122,7 @@ def retained(histories: Histories, retired: Collection[Series] = ()) -> dict[str
     for series, history in histories.items():
         for view in _views(history):
             if series not in retired:
-                for entry, period in _by_count(view):
+                for entry, period in _by_count(view, retention):
                     worth[entry.digest] = max(period, worth.get(entry.digest, 0))
             worth |= {entry.digest: PROTECTED for entry in _protected(view)}
     worth |= {entry.digest: PROTECTED for entry in _named(histories)}
@@ -178,13 +175,18 @@ def _views(history: Sequence[Entry]) -> Iterator[list[Entry]]:
             yield view
 
 
-def _by_count(history: Sequence[Entry]) -> Iterator[tuple[Entry, float]]:
-    yield from ((entry, 0) for entry in history[-RECENT:])
-    for times in ([entry.arrival for entry in history], [entry.time for entry in history]):
-        for length, count in PERIODS.items():
-            first: dict[float, Entry] = {}
-            for entry, time in zip(history, times, strict=True):
-                first.setdefault(time // length, entry)
+def young_manual(history: Sequence[Entry]) -> Iterator[Entry]:
+    """Yield the manual backups of a series that have not expired, by either clock. Its last backup gives the time."""
+    manual = [entry for entry in history if entry.is_manual]
+    for time_of in _CLOCKS if manual else ():
+        yield from kept_manual(manual, time_of, time_of(history[-1]))
+
+
+def _by_count(history: Sequence[Entry], retention: RetentionSettings) -> Iterator[tuple[Entry, float]]:
+    yield from ((entry, 0) for entry in (*history[-retention.hourly :], *young_manual(history)))
+    for time_of in _CLOCKS:
+        for length, count in retention.periods.items():
+            first = first_of_each_period(history, time_of, length)
             yield from ((entry, length) for entry in list(first.values())[-count:])
 
 

@@ -15,6 +15,7 @@ from kairos_core import ProtocolError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, cluster_directory
 from kairos_sdk.offsite.retention import retained
+from kairos_sdk.retention import RetentionSettings
 from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.catalog.layout import rank, repository_of
 from kairos_volumes.holding.retention import are_before
@@ -98,7 +99,10 @@ def claim_of(name: str) -> str:
 
 
 def kept_backups(
-    backups: Sequence[Copied], wanted: Collection[tuple[str, str]], moments: Collection[int] = ()
+    backups: Sequence[Copied],
+    wanted: Collection[tuple[str, str]],
+    retention: RetentionSettings,
+    moments: Collection[int] = (),
 ) -> list[Copied]:
     """Return the backups that have not expired, in their order. `wanted` are claims and IDs that a restore may need.
 
@@ -112,7 +116,7 @@ def kept_backups(
         lines.setdefault((each.record.claim, each.record.uid), []).append(each)
     kept = {each for each in backups if (each.record.claim, each.record.id) in wanted}
     for line in lines.values():
-        kept.update(retained(line, lambda each: each.time))
+        kept.update(retained(line, lambda each: each.time, retention))
         records = [each.record for each in line]
         for candidates in (records, *(taken_by(records, moment) for moment in moments)):
             names = _needed_for_restore(candidates)
