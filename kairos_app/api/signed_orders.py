@@ -117,7 +117,8 @@ class ClusterChange:
 
     `restore` becomes the only master, with the snapshot that a job offers as `origin`. The nodes in `add` become
     additional masters. `pause` stops all API servers until the next generation. `trust` is a master whose list of
-    masters the cluster has forgotten, or is about to.
+    masters the cluster has forgotten, or is about to. A change that `yields` loses against any other that begins the
+    same generation.
     """
 
     after: int
@@ -127,11 +128,12 @@ class ClusterChange:
     pause: bool = False
     dry_run: bool = False
     trust: str = ""
+    yields: bool = False
 
 
 async def _continue(call: Call) -> Response:
     body = read_body(call)
-    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False, "trust": ""}
+    defaults = {"restore": "", "origin": "", "add": [], "pause": False, "dry_run": False, "trust": "", "yields": False}
     match defaults | body if isinstance(body, dict) else None:
         case {
             "after": int(after),
@@ -141,12 +143,13 @@ async def _continue(call: Call) -> Response:
             "pause": bool(pause),
             "dry_run": bool(dry_run),
             "trust": str(trust),
+            "yields": bool(yields),
             **others,
         } if not others and (not node or re.fullmatch("[0-9A-Za-z]{1,64}", origin)):
             restore = (resolve_peer(call.control, node), origin) if node else None
             added = tuple(resolve_peer(call.control, str(each)) for each in add)
             trusted = resolve_peer(call.control, trust) if trust else None
-            change = Change(restore=restore, add=added, pause=pause, trust=trusted)
+            change = Change(restore=restore, add=added, pause=pause, trust=trusted, yields=yields)
             return json_response(dict(await call.control.continue_cluster(change, after=after, dry_run=dry_run)))
     raise Refusal(400, "bad_body", 'the body must be like {"after": 1, "restore": NODE, "origin": LETTERS AND DIGITS}')
 

@@ -61,6 +61,8 @@ class Change:
     pause: bool = False
     trust: PeerId | None = None
     """The master whose list of masters the generation begins with; see `forgotten_masters`."""
+    yields: bool = False
+    """If set, any other change wins a conflict with this one."""
 
 
 def has_current_data(decision: Decision, durable: DurableState) -> bool:
@@ -119,7 +121,7 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
         ha=tuple(others),
         masters=wanted,
         generation=view.generation + 1,
-        round=serial,
+        round=0 if change.yields else serial,
         continues=Continuation(origin, is_paused=change.pause),
     )
 

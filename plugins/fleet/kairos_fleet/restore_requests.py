@@ -73,6 +73,8 @@ class Request:
     The node also tries to get the Kubernetes `release`, and answers with the version that it will run.
     With `is_test`, it runs a backup test instead, deletes the backup, and answers with the result.
     With `expects_no_objects`, the command has told the user that the objects are in an external database.
+
+    A FINAL_BACKUP without `has_lease` comes from a command that will not ask for a hold, so it holds the pause itself.
     """
 
     id: str
@@ -87,6 +89,7 @@ class Request:
     is_test: bool = False
     operation: Operation = Operation.RESTORE
     expects_no_objects: bool = False
+    has_lease: bool = False
 
     def to_json(self) -> dict[str, Any]:
         names = {"task": self.task.value, "operation": self.operation.value}
@@ -121,6 +124,7 @@ class Request:
                     is_test=rest.get("is_test") is True,
                     operation=next((each for each in Operation if each == rest.get("operation")), Operation.RESTORE),
                     expects_no_objects=rest.get("expects_no_objects") is True,
+                    has_lease=rest.get("has_lease") is True,
                 )
         return None
 
@@ -140,6 +144,8 @@ class Progress:
 
     After a restore or a growth, the master `is_ready` only once its API server has shown the right data. If it has
     other data, `mismatch` says which. Up to 0.8.0, no node `checks_data`.
+
+    `held_pause` is the generation whose pause this master will not end by itself.
     """
 
     generation: int = 0
@@ -152,6 +158,7 @@ class Progress:
     is_starting: bool = False
     checks_data: bool = False
     mismatch: str = ""
+    held_pause: int = 0
 
     @classmethod
     def from_json(cls, value: Mapping[str, Any]) -> Progress:

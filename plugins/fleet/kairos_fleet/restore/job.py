@@ -7,6 +7,7 @@ import logging
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
+from typing import TYPE_CHECKING
 
 from kairos_core import ClusterInfo, EngineState, Finding, Job, JobHost, KairosError
 from kairos_core.interfaces.job import Activity
@@ -25,6 +26,9 @@ from kairos_fleet.restore_requests import (
 )
 from kairos_fleet.staging import Staging
 
+if TYPE_CHECKING:
+    from kairos_fleet.restore.pause_expiry import Pause
+
 logger = logging.getLogger(__name__)
 
 ORDER_TIMEOUT = 30.0
@@ -38,10 +42,12 @@ class RestoreJob(Job):
         self.host: JobHost | None = None
         self._progress = Progress()
         self._request: Request | None = None
+        self._pause: tuple[Pause, asyncio.Task[None]] | None = None
 
     async def run(self, host: JobHost) -> None:
         self.host = host
         self._request = None
+        self._pause = None
         staging = Staging(host.state_directory)
         entry = host.cluster_entries(TOPIC).get(host.me.peer)
         self._progress = Progress.from_json(entry or {})
@@ -62,6 +68,7 @@ class RestoreJob(Job):
                     rejoining = tasks.create_task(_rejoin(host))
                 has_expired = origin is None and entry is None  # after a day without power, no change is recent
                 origin = cluster.origin
+                self._follow_pause(host, cluster, tasks)
                 if (request := _request_for(host, cluster, self._request)) != self._request:
                     if work is not None and self._request is not None and self._request.task is Task.STAGE:
                         work.cancel()  # other tasks change the datastore, and must run to their end
@@ -76,6 +83,17 @@ class RestoreJob(Job):
                     cleaning = tasks.create_task(_clean_up(host, staging, cluster.origin))
                 needed = cluster.origin if host.me.peer in cluster.masters else ""
                 await staging.keep_only({needed, request.id if request else ""})
+
+    def _follow_pause(self, host: JobHost, cluster: ClusterInfo, tasks: asyncio.TaskGroup) -> None:
+        if self._pause and not (cluster.is_paused and self._pause[0].generation == cluster.generation):
+            self._pause[1].cancel()
+            self._pause = None
+        if self._pause is None and cluster.is_paused and host.me.peer in cluster.masters:
+            from kairos_fleet.restore.pause_expiry import Pause  # noqa: PLC0415 - most masters never pause
+
+            pause = Pause(host, cluster.id, cluster.generation)
+            on_hold = partial(self._publish, host, held_pause=cluster.generation)
+            self._pause = pause, tasks.create_task(pause.watch(on_hold))
 
     def _publish_state(self, host: JobHost, cluster: ClusterInfo, check: DataCheck, *, has_expired: bool) -> None:
         generation = cluster.generation if cluster.has_data else 0
@@ -134,6 +152,8 @@ class RestoreJob(Job):
 
         self._publish(host, request=request.id, state=State.WORKING.value, message="", code="")
         try:
+            if request.task is Task.FINAL_BACKUP and not request.has_lease and self._pause:
+                await self._pause[0].hold()
             result = await carry_out(request, host, staging)
         except (KairosError, OSError) as error:
             logger.error("%s failed: %s", _TITLES[request.task], error)
