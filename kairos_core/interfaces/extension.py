@@ -76,6 +76,10 @@ class Extension:
         """Return what `kairos doctor --json` prints on one machine, or on all, by name. Save their support bundles."""
         raise NotImplementedError
 
+    def check_new_master(self, api: str | None, peer: str, name: str) -> None:
+        """Raise KairosError if the machine with this peer ID and name could not start as a master. Change nothing."""
+        raise NotImplementedError
+
     def issue_kubeconfig(self, request: KubeconfigRequest) -> None:
         """Print a new kubeconfig for a user."""
         raise NotImplementedError

@@ -44,7 +44,7 @@ def cluster(tmp_path, monkeypatch):
 @pytest.fixture(autouse=True)
 def agent(cluster, monkeypatch):
     """The agent's API. After a request, the Node is cordoned, as a master would do."""
-    answer = dict.fromkeys(("refusal", "is_me", "is_master", "is_etcd_member"), False)
+    answer = dict.fromkeys(("refusal", "is_me", "is_master", "is_etcd_member", "takes_master_role"), False)
     answer |= {"state": "present", "name": "two", "node": "two", "peer": "peer", "alive": True, "me": {"peer": "peer"}}
     answer |= {"successor": "new", "successor_node": "two", "request": {"node": "dead"}, "is_in_place": False}
     answer |= {"activities": [], "guests": [], "set_aside": [], "is_leaving": False, "other_etcd_members": 0}

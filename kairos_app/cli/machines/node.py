@@ -17,6 +17,7 @@ from kairos_app.cli.machines.leave import wait_until_left
 from kairos_app.cli.machines.removal_checks import (
     Removal,
     belongings,
+    check_new_master,
     find_drain,
     find_removal,
     remaining_masters,
@@ -233,6 +234,8 @@ def replace(  # noqa: PLR0913 - one parameter for each option
     drain = find_drain(client, *_drained_nodes(plan), ignore_budgets=ignore_budgets)
     if plan["state"] == "present":
         signer = Signer.find(client, "replace a machine")
+        if plan["takes_master_role"]:
+            check_new_master(api, plan["successor"], plan["successor_name"])
         loss = Loss(api=api, peer=plan["peer"], successor=plan["successor"], is_in_place=plan["is_in_place"])
         with text_beside_json(as_json):
             lines = _replacement_plan(client, plan, will_restore=yes and not no_wait)

@@ -14,9 +14,10 @@ import click
 from kairos_app.api.client import ApiClient, NoAnswerError
 from kairos_app.api.client_errors import AgentError
 from kairos_app.cli.output import printable
-from kairos_app.cli.plugins.plugin_commands import plugin_command_names
+from kairos_app.cli.plugins.plugin_commands import find_extensions, plugin_command_names
 from kairos_app.cli.progress import confirm
 from kairos_core.errors import ControlError, KairosError
+from kairos_core.interfaces.extension import Extension
 
 if TYPE_CHECKING:
     from kairos_app.cli.machines.drains import Drain
@@ -36,6 +37,12 @@ def find_removal(client: ApiClient, peer: str) -> Removal | None:
         raise
     except ControlError:
         return None
+
+
+def check_new_master(api: str | None, peer: str, name: str) -> None:
+    """Raise KairosError if a plugin knows that a machine could not start as a master."""
+    for extension in find_extensions(Extension.check_new_master):
+        extension.check_new_master(api, peer, printable(name))
 
 
 def master_refusal(removal: Removal | None, way: Literal["leave", "demote", "erase"]) -> str:

@@ -13,6 +13,7 @@ from kairos_app.cli.diagnosis.status_text import machine_names
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.machines.removal_checks import (
     Removal,
+    check_new_master,
     confirm_on_terminal,
     find_drain,
     find_removal,
@@ -101,6 +102,8 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     if removal and _deletes_node(removal, wish):
         _check_and_plan(client, removal, wish, drain.plan())
         confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
+    if removal and wish != "auto" and Role(wish).is_master and not removal["is_master"]:
+        check_new_master(api, removal["peer"], node)
     if removal and wish == Role.HA and not removal["is_master"] and removal["other_etcd_members"] == 1:
         _warn_of_two_masters(client, removal["peer"])
     if dry_run:
@@ -193,6 +196,8 @@ def spare(node: str, undo: bool, api: str | None) -> None:
 
     signer = Signer.require(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
+    if not undo:
+        check_new_master(api, peer, node)
     signer.send(signer.sign(LEAD, peer, {"may": not undo}))
     allowed = "not allowed" if undo else "allowed"
     click.echo(f"The node {printable(node)} is {allowed} to replace a lost master.")

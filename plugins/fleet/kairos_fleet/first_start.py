@@ -74,6 +74,8 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
         await finish_in_thread(put_files_back, masters, staged, replaces=True)
     if staged or (is_master and (plan.join or plan.rejoin)):
         if (theirs := staged.master_settings if staged else await fleet.definitions.ask_masters()) is not None:
+            if not staged:
+                await fleet.new_masters.fetch_files(theirs)
             await finish_in_thread(partial(masters.take_over, theirs, may_move=staged is not None))
     elif not (is_master and (definition.number or was_master)):
         # This is a worker, or the master that creates a cluster. An unreadable definition has no number either.

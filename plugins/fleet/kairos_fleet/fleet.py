@@ -20,6 +20,7 @@ from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.kept_release import KeptRelease
+from kairos_fleet.definition.new_masters import NewMasters
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
@@ -95,6 +96,7 @@ class Fleet:
         self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         self.drain_losses = DrainLosses(host, self.rollouts.view)
+        self.new_masters = NewMasters(self.directory, self.definitions, self.inventory, self.rollouts.actions)
         self.etcd = EtcdWatch(host)
         renews = "certificates" in settings.accepts
         self.renewal = Renewal(host, self.directory, self.inventory, self.turns, is_automatic=renews)
@@ -105,6 +107,9 @@ class Fleet:
             "settings-key": self._serve_settings_key,
             "rebuild-task": lambda _, request: self.run_rebuild_task(request),
             "master-settings": self.definitions.serve_master_settings,
+            "master-check": self.new_masters.serve_check,
+            "master-needs": self.new_masters.serve_needs,
+            "master-files": self.new_masters.serve_files,
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),

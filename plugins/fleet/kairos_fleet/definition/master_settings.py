@@ -180,7 +180,10 @@ class MasterSettings:
                 )
             for path in (own if mine else theirs)[name].files:
                 if not (os.path.normpath(path) in provided or os.path.exists(path) or is_of_the_system(path)):
-                    raise OperationError(f"the masters' setting {name} needs the file {path}. Copy it to this machine")
+                    raise OperationError(
+                        f"the masters' setting {name} needs the file {path}. Copy it to that machine, or add it to "
+                        "p2p.files"
+                    )
 
     def take_over(self, theirs: Table, *, may_move: bool = False) -> None:
         """Replace the inherited settings. They take effect after `use`. See `check`. Raises KairosError."""
