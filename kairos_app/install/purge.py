@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_app.install import started_files
 from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.state_files import DEFAULT_STATE, PURGING, agent_files, remove_shared_directories
@@ -19,7 +20,7 @@ from kairos_core.runtime.written_files import WrittenFiles
 from kairos_core.system.trees import delete_trees, explain_failure
 from kairos_sdk.firewall.port_filter import remove_port_filter
 
-_RUN = ("api.sock", "api.token")
+_RUN = ("api.sock", "api.token", started_files.RECORD)
 
 
 @dataclass(frozen=True, slots=True)

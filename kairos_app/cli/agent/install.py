@@ -10,6 +10,7 @@ from pathlib import Path
 import click
 
 from kairos_app.cli.agent.run_node import Listening
+from kairos_app.cli.agent.start import DEFAULT_RUN
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import PLACES, config_option, state_option
 from kairos_app.cli.plugins.plugin_commands import find_plugin_command
@@ -27,6 +28,7 @@ from kairos_app.install.executable import foreign_owner, program_in, running_pro
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
 from kairos_app.install.obstacles import find_obstacles, is_certain
+from kairos_app.install.started_files import were_edited
 from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.election.rounds import JOIN_ONLY
 from kairos_core.errors import ConfigError
@@ -69,7 +71,7 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     and exits with status 1.
 
     The service uses systemd or OpenRC, and runs this installation of Kairos. Running the command again changes
-    nothing; with different options, it updates the service and restarts the agent.
+    nothing; with different options, or after an edit of the configuration, it restarts the agent.
     """
     now = now and root == HERE
     init = find_init(root, must_run=now)
@@ -92,6 +94,8 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     obstacles = find_obstacles(documents, state) if _is_live(root) and is_root() else []
     for found in obstacles:
         _warn(as_warning(found))
+    if _is_live(root) and were_edited(DEFAULT_RUN, documents):
+        Installation(init, is_live=True).require_restart()
     outcome = _install(init, service, root, now=now)
     obstacles += filter(is_certain, conflicts) if _is_live(root) else ()
     if obstacles:
@@ -197,7 +201,7 @@ def _report(outcome: Outcome, init: Init, *, is_running: bool) -> None:
         click.echo(f"{outcome.started} the {init.program} as a service of {init.name}. See: {hint}")
     elif outcome.owed:
         click.echo(
-            f"The {init.program} is still running with its old options. "
+            f"The {init.program} is still running with its old options or configuration. "
             "To apply the change, run kairos install with these options and without --no-now"
         )
     elif outcome.written and is_running:

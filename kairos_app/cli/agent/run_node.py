@@ -36,6 +36,7 @@ class Listening:
         self.run_dir = run_dir
         self.idle_limit: int | None = None  # only for a bridge that was started on demand; see `IdleTimer`
         self.files_directory: Path | None = None  # where the API stores uploads, if not in the state directory
+        self.files_digest = ""  # only for an agent; see `started_files`
         if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
             tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
         try:
@@ -92,7 +93,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
             if any(route.path == "/" for route in routes):
                 code = served.sessions.new_code(sudo_or_own_uid()) if kind == "operator" else ""
                 _print_dashboard_link(served.endpoints[-1], listen.token_file, code)
-            _report_running(running, kind, notifier)
+            _report_running(running, kind, notifier, listening)
             await _until_stopped(stop, running, control, served, listening)
             if requests != {"restart"}:
                 notifier.stopping()
@@ -135,7 +136,11 @@ def _accept_failures(node: Node) -> None:
     accept_failures(node.state_directory, failures | refused | _load_failures(node.plugins))
 
 
-def _report_running(node: Node, kind: str, notifier: Notifier) -> None:
+def _report_running(node: Node, kind: str, notifier: Notifier, listening: Listening) -> None:
+    from kairos_app.install.started_files import record_start
+
+    if listening.files_digest:
+        record_start(listening.run_dir, listening.files_digest)
     logging.getLogger("kairos").info("%s is running with the peer id %s", kind, node.driver.me)
     program = "agent" if kind == "node" else "bridge"
     notifier.ready(f"the {program} is running; see: kairos status")

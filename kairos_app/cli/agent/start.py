@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 import click
 
@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
 Documents: TypeAlias = Sequence[tuple[str, str]]
 """Cloud-config files: name and text."""
+
+_Result = TypeVar("_Result")
 
 DEFAULT_RUN = Path("/run/kairos")
 _M_ARENA_MAX = -8
@@ -56,10 +58,12 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
             places = paths or tuple(filter(Path.is_dir, DEFAULT_DIRECTORIES))
             repair_deployed_files(places, state)
             plugins = load_plugins()
-            config = _in_child_process(lambda: _agent_config(paths, plugins, state))
+            config, digest = _in_child_process(lambda: _agent_config(paths, plugins, state))
         prune_record(state)
         delete_old_ledgers(state / "ledger")
-        run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", Listening(run_dir, api))
+        listening = Listening(run_dir, api)
+        listening.files_digest = digest
+        run_node(replace(config, paths=tuple(map(str, places))), plugins, state, "node", listening)
 
 
 def _use_one_arena() -> None:
@@ -70,15 +74,17 @@ def _use_one_arena() -> None:
         mallopt(_M_ARENA_MAX, 1)
 
 
-def _agent_config(paths: Sequence[Path], plugins: PluginRegistry, state: Path) -> Config:
+def _agent_config(paths: Sequence[Path], plugins: PluginRegistry, state: Path) -> tuple[Config, str]:
+    """Return the agent's configuration, and the digest of its files."""
     from kairos_app.doctor.file_permissions import make_private
     from kairos_app.install.agent_config import agent_config
+    from kairos_app.install.started_files import digest_of
     from kairos_core.host.files import read_documents
 
     documents = read_documents(paths)
     config = agent_config(documents, plugins, state)
     make_private(documents, config)
-    return config
+    return config, digest_of(documents)
 
 
 def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, allow_missing: bool = False) -> Config:
@@ -96,7 +102,7 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, 
     return _in_child_process(read)
 
 
-def _in_child_process(read: Callable[[], Config]) -> Config:
+def _in_child_process(read: Callable[[], _Result]) -> _Result:
     """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
 
     Meanwhile this process imports the modules of a node.

@@ -579,9 +579,11 @@ install_staged() {
         echo "$target" >>"$STAGE/installing"
         cp -p "$file" "$target.new" && sync "$target.new" && mv "$target.new" "$target" || return
     done
+    # This mark makes the command restart the agent, which it may have to do anyway. See kairos_app.install.installer.
+    if $had_service; then : >/run/kairos.restart || return; fi
     # The command also fails if the agent runs, and the doctor has found a problem. `kairos deploy` reports that itself.
     installed_kairos install >/dev/null || service_control status >/dev/null 2>&1 || return
-    if $had_service; then service_control restart; fi
+    if [ -e /run/kairos.restart ]; then service_control restart && rm /run/kairos.restart; fi
 }
 
 undo() {
