@@ -120,6 +120,7 @@ class NodeNetworkHost(NetworkHost):
                 pause = min(2 * pause, LONGEST_LEASE_PAUSE)
             if self.leases(pool).get(address) == self._driver.me:
                 self._release_others(pool, address, guest)
+                self._release_former_pools(address, guest)
                 if not guest:
                     self._leased.append((pool, address))
                     await finish_in_thread(self._last_lease.save, address)
@@ -226,7 +227,14 @@ class NodeNetworkHost(NetworkHost):
     def _claimed(self, pool: IPv4Network, guest: str) -> list[IPv4Address]:
         """Return the VPN addresses that this node claims for a WireGuard client, or for itself if `guest` is empty."""
         mine = (claim for claim in self._leases.claims() if claim.peer == self._driver.me and claim.guest == guest)
-        return [claim.address for claim in mine if claim.address in pool]
+        return [claim.address for claim in mine if pool[0] < claim.address < pool[-1]]
+
+    def _release_former_pools(self, kept: IPv4Address, guest: str) -> None:
+        """Withdraw the claims from before a change of the subnet. Peers would keep using those addresses."""
+        in_use = {kept, self._announced, *(address for _, address in self._leased)}
+        for address in self._claimed(ALL_ADDRESSES, guest):
+            if address not in in_use:
+                self._driver.publish(LEASES, f"{address}/{self._driver.me}", None)
 
     def _release_others(self, pool: IPv4Network, kept: IPv4Address | None, guest: str) -> None:
         for address in self._claimed(pool, guest):

@@ -41,7 +41,8 @@ NAME = re.compile(r"[a-z0-9](?:[a-z0-9.-]{0,61}[a-z0-9])?")
 class Guest:
     """A standard WireGuard client, and the subnets behind it (`routes`).
 
-    If the client has no known endpoint, the client must open the connection.
+    If the client has no known endpoint, the client must open the connection. `former_address` is the one that is still
+    in the client's file, after the VPN's subnet has changed.
     """
 
     key: bytes
@@ -50,6 +51,7 @@ class Guest:
     routes: tuple[str, ...] = ()
     keepalive: int = 0
     access: GuestAccess = field(default_factory=GuestAccess)
+    former_address: IPv4Address | None = None
 
     @property
     def document(self) -> dict[str, Any]:
@@ -57,6 +59,7 @@ class Guest:
         fields: dict[str, Any] = {"key": self.key, "address": str(self.address), **self.access.document}
         fields |= {"endpoint": self.endpoint} if self.endpoint else {}
         fields |= {"routes": list(self.routes)} if self.routes else {}
+        fields |= {"former_address": str(self.former_address)} if self.former_address else {}
         return fields | ({"keepalive": self.keepalive} if self.keepalive else {})
 
 
@@ -83,7 +86,11 @@ def parse_guest(value: object) -> Guest:
     routes = _routes(value.get("routes", ()))
     access = GuestAccess.of(value)
     access.check_routes(routes)
-    return Guest(key, address, _endpoint(value.get("endpoint")), routes, keepalive, access=access)
+    former = value.get("former_address")
+    if former is not None:
+        former = _parse(IPv4Address, former, "former address", "an IPv4 address like 10.1.0.9")
+    endpoint = _endpoint(value.get("endpoint"))
+    return Guest(key, address, endpoint, routes, keepalive, access=access, former_address=former)
 
 
 def parse_guests(value: Mapping[str, Any]) -> dict[str, Guest]:

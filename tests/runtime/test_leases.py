@@ -128,6 +128,22 @@ async def test_an_address_confirmed_by_peers_is_kept_against_a_lease_with_more_r
         guard.cancel()
 
 
+@pytest.mark.parametrize("guest", ["", "phone"])
+async def test_a_lease_in_a_new_subnet_ends_the_one_in_the_former_subnet(site, guest):
+    async with site.member("node") as node:
+        node.peer.driver.publish(LEASES, f"10.0.0.9/{node.id}", {"renewals": 3, "guest": guest})
+        node.peer.driver.publish(LEASES, f"10.0.0.8/{node.id}", {"renewals": 3, "guest": "router"})
+        address = await node.host.lease(POOL, guest=guest)
+        assert set(map(str, node.leases.holders())) == {str(address), "10.0.0.8"}
+
+
+async def test_a_node_leaves_an_address_that_has_become_the_last_of_a_smaller_subnet(site):
+    async with site.member("node") as node:
+        node.peer.driver.publish(LEASES, f"{POOL[-1]}/{node.id}", {"renewals": 3})
+        assert await node.host.lease(POOL) != POOL[-1]
+        assert POOL[-1] not in node.leases.holders()
+
+
 async def test_a_master_keeps_its_ip_address_against_any_competing_lease(site):
     async with site.member("master") as master, site.member("rival") as rival, site.member("friend", rival) as friend:
         site.masters.add(master.id)

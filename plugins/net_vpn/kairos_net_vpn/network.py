@@ -24,6 +24,7 @@ from kairos_net_vpn.members.checks import DROP_WINDOW, Condition, diagnose
 from kairos_net_vpn.members.exits import Exits, remove_leftovers
 from kairos_net_vpn.members.external_endpoints import OutsideEndpoints, QuerySchedule
 from kairos_net_vpn.members.guest_rules import GuestRules, configure_guests
+from kairos_net_vpn.members.moved_guests import MovedGuests
 from kairos_net_vpn.members.report import DataPlaneState, report
 from kairos_net_vpn.members.roster import Roster, make_roster
 from kairos_net_vpn.members.statistics import DeadPeerDetection, RecentDrops
@@ -215,6 +216,7 @@ class _AttachedNode:
         ula = device.ipv6.network if device.ipv6 is not None else None
         self._node = ThisNode(device.name, device.address.ip, settings.pool, port, mtu, host.secret(PSK_PURPOSE), ula)
         self.admin_requests = AdminRequests(host, self._node, is_port_fixed=bool(settings.port))
+        self._moved_guests = MovedGuests(host, settings.pool, self.admin_requests)
         self._guest_port = UNCHECKED
         self._guests_changed = asyncio.Event()
         self._has_nft = find_nft() is not None
@@ -239,6 +241,7 @@ class _AttachedNode:
             asyncio.create_task(_retry_forever("maintenance", self._maintain)),
             asyncio.create_task(_retry_forever("following the external address", self._follow_external_address)),
             asyncio.create_task(_retry_forever("answering bridges", self.admin_requests.delegation.serve)),
+            asyncio.create_task(_retry_forever("moving guests", self._moved_guests.move)),
             asyncio.create_task(_retry_forever("filtering guests", filtering)),
             asyncio.create_task(_retry_forever("checking the guests' port", self._watch_guest_port)),
             asyncio.create_task(_retry_forever("NAT probing", self._probe)),
@@ -449,6 +452,7 @@ class _AttachedNode:
         yield from diagnose(condition)
         yield from self.exits.examine()
         yield from self._guests.filter.examine()
+        yield from self._moved_guests.examine()
         yield from self._device.kernel.examine(explained={self.exits.table, self._guests.filter.table, RP_FILTER})
 
 

@@ -173,7 +173,7 @@ class AdminRequests:
                 return await self._delegate(self._online_owner(name) or self._require_via(), request)
             case {"peer_show": {"name": str(name), **more}, **others} if not (others or more):
                 owner = self._online_owner(name)
-                return await self._delegate(owner, request) if owner else self._answer(name, self._find(name))
+                return await self._delegate(owner, request) if owner else self._show(name)
             case {"peer_remove": {"name": str(name), **more}, **others} if not (others or more):
                 owner = self._online_owner(name)
                 return await self._delegate(owner, request) if owner else self._remove(name)
@@ -224,7 +224,10 @@ class AdminRequests:
                 await self.delegation.ask(node, {**request, "peer_add": asked}, is_done)
                 return self._answer(name, admitted()[name])
             case {"peer_show": {"name": str(name)}}:
-                return self._answer(name, admitted().get(name) or self._find(name))
+                guest = admitted().get(name) or self._find(name)
+                if guest.former_address and name in admitted():  # its node must learn that it gets a new file
+                    await self.delegation.ask(node, request, lambda: True)
+                return self._answer(name, guest)
             case {"peer_remove": {"name": str(name)}}:
                 await self.delegation.ask(node, request, lambda: name not in admitted())
                 return {"name": name}
@@ -260,6 +263,16 @@ class AdminRequests:
                 self._host.release(self._node.pool, name)
             raise
         return self._answer(name, peer)
+
+    def _show(self, name: str) -> dict[str, Any]:
+        guest = self._find(name)
+        if guest.former_address:
+            self.replace_guest(name, replace(guest, former_address=None))
+        return self._answer(name, guest)
+
+    def replace_guest(self, name: str, guest: Guest) -> None:
+        """Publish new fields of one of this node's guests. Raises NetworkError."""
+        self._publish({**self.own_peers(), name: guest})
 
     def _check(self, name: str, fields: Mapping[str, Any], own: Mapping[str, Guest]) -> None:
         if not NAME.fullmatch(name):
