@@ -43,7 +43,13 @@ from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, 
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
 from kairos_deploy.supported_versions import refuse_old_kairos, refuse_old_members
-from kairos_deploy.updates import find_rejection, in_update_order, rejection_error, wait_for_restart
+from kairos_deploy.updates import (
+    find_rejection,
+    in_update_order,
+    rejection_error,
+    wait_for_later_restarts,
+    wait_for_restart,
+)
 from kairos_deploy.worker_file import file_for, remove_database, worker_file
 from kairos_sdk.engine.cluster_versions import remember_version
 from kairos_sdk.host.blocking import finish_in_thread
@@ -202,6 +208,8 @@ class Deployment:
         await wait(await election.finish(), bridge, self._options.timeout)
         for machine in repaired:
             await self._confirm_update(machine, config, bridge)
+        if self._updates_file(config):
+            await wait_for_later_restarts(self._machines, bridge, self._options.timeout)
 
     async def _choose_changes(self, config: ConfigFile, bridge: Bridge, *, has_cluster: bool) -> list[Machine]:
         """Choose each machine's file, and return those that change. Until the election, any may need the database."""

@@ -30,7 +30,7 @@ class Install(Settings):
         description="a k3s binary on this machine, or a directory with the binary and optionally its images",
     )
     version: Annotated[_Text, After(checked_version)] = setting(
-        default="", description="the version to download; it replaces any other version", examples=["v1.36.3+k3s1"]
+        default="", description="the version to install on a new machine", examples=["v1.36.3+k3s1"]
     )
     channel: Annotated[_Text, After(checked_channel)] = setting(
         default="",

@@ -22,6 +22,10 @@ from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.kept_release import KeptRelease
 from kairos_fleet.definition.new_masters import NewMasters
 from kairos_fleet.definition.record import KUBERNETES
+from kairos_fleet.effects.backup_first import BackupFirst
+from kairos_fleet.effects.encryption import LateEncryption
+from kairos_fleet.effects.steps import Effects
+from kairos_fleet.effects.workers import WorkerRestart
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
@@ -33,6 +37,7 @@ from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
 from kairos_fleet.rollout.kinds import Actions
+from kairos_fleet.rollout.summary import Summary
 from kairos_fleet.rollout.view import View
 from kairos_fleet.settings import BackupSettings, FleetSettings
 from kairos_fleet.storage import Blobs, BlobStore
@@ -86,7 +91,9 @@ class Fleet:
         store = BlobStore(files, settings.quota_mb * 1_000_000, host.engine, is_bridge=host.is_bridge)
         self.blobs = Blobs(host, store)
         # The definition and the backups are built on the rollouts, which call them back only once they run.
-        callbacks = Callbacks(take_backup=self._take_backup, in_force=self._in_force)
+        callbacks = Callbacks(
+            take_backup=self._take_backup, in_force=self._in_force, with_later_steps=self._with_later_steps
+        )
         self.rollouts = Rollouts(host, self.directory, self.blobs, Actions(self, settings.accepts), callbacks)
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         self._expectation = Expectation(host, self.definitions, self.rollouts.actions)
@@ -95,6 +102,11 @@ class Fleet:
         self.backups = Backups(holdings, self.inventory, backup)
         self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
+        self.effects = Effects(
+            BackupFirst(host, self._take_backup),
+            LateEncryption(host, self.directory, self.rollouts, self.turns),
+            WorkerRestart(host, self.directory, self.rollouts),
+        )
         self.drain_losses = DrainLosses(host, self.rollouts.view)
         self.new_masters = NewMasters(self.directory, self.definitions, self.inventory, self.rollouts.actions)
         self.etcd = EtcdWatch(host)
@@ -138,6 +150,7 @@ class Fleet:
         tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         tasks.append(asyncio.create_task(self._keep_offsite_copy()))
+        tasks.append(asyncio.create_task(self.effects.run()))
         tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release, self._expectation)]
         try:
             await asyncio.gather(*tasks)
@@ -154,7 +167,12 @@ class Fleet:
         backups = (*self.backups.health().findings(), *mirror_findings(self.host), *outside)
         parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
         versions = self.inventory.examine(is_upgrading=self.rollouts.is_running(KUBERNETES))
-        return (*versions, *backups, *(finding for part in parts for finding in part.examine()))
+        return (
+            *versions,
+            *backups,
+            *(finding for part in parts for finding in part.examine()),
+            *self.effects.examine(),
+        )
 
     def outside_copy(self) -> State:
         """Return the state of the copy outside the cluster."""
@@ -221,6 +239,9 @@ class Fleet:
 
     def _in_force(self, view: View) -> View:
         return self.definitions.in_force(view)
+
+    def _with_later_steps(self, summary: Summary) -> Summary:
+        return self.effects.encryption.with_progress(summary)
 
     async def _serve_downloads(self, stream: Stream, request: Message) -> Message:
         return (await self.blobs.downloads_of(self.host.me.peer)).to_json()

@@ -88,6 +88,7 @@ class FleetJob(Job):
             from kairos_fleet.first_start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
 
             await before_kubernetes(self.open(), plan)
+            await self.open().effects.backup.note(plan)
 
     @asynccontextmanager
     async def restart_turn(self) -> AsyncIterator[None]:
@@ -95,6 +96,7 @@ class FleetJob(Job):
 
         await self._started()
         async with self.open().turns.turn(NEW_CONFIGURATION, stops_at_failure=True):
+            await self.open().effects.backup.take()
             yield
 
     async def _started(self) -> JobHost:
@@ -137,7 +139,7 @@ class FleetJob(Job):
     def activities(self) -> Sequence[Activity]:
         if (fleet := self._fleet_for_status()) is None:
             return ()
-        return (*fleet.rollouts.activities(), *fleet.turns.activities())
+        return (*fleet.rollouts.activities(), *fleet.turns.activities(), *fleet.effects.activities())
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
         fleet = self._fleet_for_status()

@@ -15,7 +15,10 @@ Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor"
 FILES = "files"
 """The feature of an agent that knows `p2p.files`, and fetches the masters' files. 0.8.0 lacks it."""
 
-_FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups", FILES)
+EFFECTS = "effects"
+"""The feature of an agent that takes the steps of `kairos_fleet.effects`. 0.8.0 lacks it."""
+
+_FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups", FILES, EFFECTS)
 """The features of every agent. Other agents and commands use them only if `accepts` names them."""
 
 

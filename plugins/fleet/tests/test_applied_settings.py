@@ -133,7 +133,8 @@ def test_the_diff_of_a_settings_file_hides_secret_values(tmp_path: Path) -> None
     values, warnings = read_partial_config(file)
     assert "so they are ignored: users" in warnings[-1]
     assert describe_difference({}, values) == (
-        '+ k3s.args: ["--token=***", "--disable=traefik"]',
+        "+ k3s.args: --token=***",
+        "+ k3s.args: --disable=traefik",
         "+ k3s.env.PASSWORD: ***",
         "+ p2p.dns: true",
         "+ p2p.site: 007",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -57,27 +56,25 @@ async def test_the_plan_shows_the_lists_that_the_agent_then_reads(tmp_path: Path
         "  registries: {mirrors: {docker.io: {endpoint: ['https://new']}}}"
     )
     new = applied(tmp_path, change)
-    arguments, endpoints = plan({}, new, answer)
-    assert endpoints == f'+ {ENDPOINT}: ["https://old", "https://new"] (the machine\'s own files set the first item)'
-    shown = '["--disable", "traefik", "--etcd-s3-secret-key=***", "--disable", "servicelb"]'
-    assert arguments == f"+ k3s.args: {shown} (the machine's own files set the first 3 items)"
+    assert plan({}, new, answer) == ("+ k3s.args: --disable servicelb", f"+ {ENDPOINT}: https://new")
     read = parse_config([("own", own.read_text()), ("applied", format_file(new))], load_plugins().sections())
-    assert json.dumps(read.k3s.args).replace("hunter2", "***") == shown
+    assert read.k3s.args == (*k3s["args"], "--disable", "servicelb")
 
 
 def test_a_changed_or_removed_list_keeps_the_machines_own_items(tmp_path: Path) -> None:
     first, second = (applied(tmp_path, MIRROR % each) for each in ("a", "b"))
     answer = [[f"{ENDPOINT}[0]", "own"]]
-    assert plan(first, second, answer)[0].startswith(f'~ {ENDPOINT}: ["own", "a"] -> ["own", "b"] ')
-    assert plan(first, {}, answer) == (f'- {ENDPOINT}: ["a"] (the machine\'s own files decide again: ["own"])',)
-    assert plan({}, applied(tmp_path, MIRROR % ""), answer)[0].startswith(f'+ {ENDPOINT}: ["own"] ')
-    assert plan({}, first, []) == (f'+ {ENDPOINT}: ["a"]',)
+    assert plan(first, second, answer) == (f"- {ENDPOINT}: a", f"+ {ENDPOINT}: b")
+    assert plan(first, {}, answer) == (f"- {ENDPOINT}: a",)
+    assert plan({}, applied(tmp_path, MIRROR % "own"), answer)[0].startswith(f"~ {ENDPOINT}: the same items")
+    assert plan({}, first, []) == (f"+ {ENDPOINT}: a",)
 
 
 @pytest.mark.parametrize("answer", [ControlError("it refuses this request"), [1], [["a"]], [[1, 2]], [["a", 1]] * 3000])
 def test_without_a_valid_answer_the_plan_says_that_a_list_may_have_more_items(tmp_path: Path, answer: Any) -> None:
-    [line] = plan({}, applied(tmp_path, MIRROR % "a"), answer)
-    assert line == f'+ {ENDPOINT}: ["a"] (after any items in the machine\'s own files, which it has not reported)'
+    added, note = plan({}, applied(tmp_path, MIRROR % "a"), answer)
+    assert added == f"+ {ENDPOINT}: a"
+    assert note == f"! {ENDPOINT} also has any items in the machine's own files, which it has not reported"
 
 
 def test_no_machine_is_asked_about_a_single_value(tmp_path: Path) -> None:

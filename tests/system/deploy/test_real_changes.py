@@ -12,6 +12,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from tests.system.deploy.conftest import TIMEOUT
+from tests.system.deploy.effects_of_changes import check_late_encryption, check_new_backend
 from tests.system.deploy.oidc_provider import ISSUER, OidcProvider
 from tests.system.deploy.test_real_databases import kubectl, until_nodes
 from tests.system.deploy.test_tutorial import diagnosis_on_failure, provide_downloads
@@ -21,7 +22,7 @@ pytestmark = [
     pytest.mark.kubernetes,
     pytest.mark.acceptance,
     pytest.mark.thorough,
-    pytest.mark.timeout(3600),
+    pytest.mark.timeout(5400),
 ]
 
 POLICY = "/etc/rancher/k3s/audit.yaml"
@@ -129,6 +130,12 @@ async def apply_a_wrong_file(site, masters):
     site.file("audit.yaml").write_text(RULES)
 
 
+async def apply_another_flag(site, change, flag):
+    change["k3s"]["args"].append(flag)
+    site.file("change.yaml").write_text(yaml.safe_dump(change))
+    return await step(site, "kairos apply change.yaml --role master --yes")
+
+
 async def test_files_outlive_growth_a_replaced_master_and_a_wrong_file(site):
     distribution = await asyncio.to_thread(selected_distribution)
     if distribution.engine != "k3s":
@@ -165,3 +172,7 @@ async def test_files_outlive_growth_a_replaced_master_and_a_wrong_file(site):
 
         await apply_a_wrong_file(site, masters)
         await check_files_work(site, masters, token)
+
+        add_flag = partial(apply_another_flag, site, yaml.safe_load(CHANGE))
+        await check_late_encryption(add_flag, masters)
+        await check_new_backend(add_flag, masters)

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
-from contextlib import suppress
+from difflib import SequenceMatcher
 from types import MappingProxyType
 from typing import Any, TypeAlias
 
@@ -14,6 +15,8 @@ from kairos_fleet.apply.layers import Key, Values, file_path
 OwnValues: TypeAlias = Mapping[str, Any]
 """What a machine's own files set, by name, as `kairos config` shows it."""
 
+_FLAG = re.compile(r"--?[\w-]+")
+
 
 def depends_on_own_files(old: Values, new: Values) -> bool:
     """Return True if a machine's own files affect the result: a list is added to theirs, or a setting is removed."""
@@ -21,7 +24,7 @@ def depends_on_own_files(old: Values, new: Values) -> bool:
 
 
 def describe_difference(old: Values, new: Values, own: OwnValues | None = MappingProxyType({})) -> tuple[str, ...]:
-    """Return a line for each setting that changes. `own` is None if the machine's own files are unknown."""
+    """Return a line for each setting or item that changes. `own` is None if the machine's own files are unknown."""
     lines = []
     for key in _changed(old, new):
         name = ".".join(key)
@@ -29,18 +32,19 @@ def describe_difference(old: Values, new: Values, own: OwnValues | None = Mappin
         if key not in new and file_path(key):
             lines.append(f"- {name}: {old[key].shown} (deleted, unless somebody has changed it)")
             continue
-        if key not in new:
+        before = _items(old.get(key), theirs)
+        after = _items(new.get(key), theirs)
+        if before is not None and after is not None:
+            lines += _describe_list(name, before, after)
+            if own is None:
+                lines.append(f"! {name} also has any items in the machine's own files, which it has not reported")
+        elif key not in new:
             value = "" if theirs is None else f": {_text(theirs)}"
             lines.append(f"- {name}: {old[key].shown} (the machine's own files decide again{value})")
-            continue
-        after = _in_force(new[key], theirs)
-        line = f"~ {name}: {_in_force(old[key], theirs)} -> {after}" if key in old else f"+ {name}: {after}"
-        if _is_list(new[key]) and own is None:
-            line += " (after any items in the machine's own files, which it has not reported)"
-        elif _is_list(new[key]) and isinstance(theirs, list) and theirs:
-            items = "item" if len(theirs) == 1 else f"{len(theirs)} items"
-            line += f" (the machine's own files set the first {items})"
-        lines.append(line)
+        elif key in old:
+            lines.append(f"~ {name}: {old[key].shown} -> {new[key].shown}")
+        else:
+            lines.append(f"+ {name}: {new[key].shown}")
     return tuple(lines)
 
 
@@ -56,12 +60,31 @@ def _is_list(value: SettingText) -> bool:
     return value.yaml.startswith("[")
 
 
-def _in_force(applied: SettingText, own: object) -> str:
-    """Return an applied value as the machine reads it: a list comes after the one in its own files."""
-    if _is_list(applied) and isinstance(own, list):
-        with suppress(ValueError):  # a secret list is shown as ***
-            return _text(combined_list(own, json.loads(applied.shown)))
-    return applied.shown
+def _items(applied: SettingText | None, own: object) -> list[str] | None:
+    """Return the items that a machine reads, first those in its own files. None for no list, or a secret one."""
+    items = own if isinstance(own, list) else []
+    if applied is not None:
+        if not (_is_list(applied) and applied.shown.startswith("[")):
+            return None
+        items = combined_list(items, json.loads(applied.shown))
+    texts: list[str] = []
+    for text in map(_text, items):
+        if texts and _FLAG.fullmatch(texts[-1]) and not text.startswith("-"):  # a flag's value may be the next item
+            texts[-1] += f" {text}"
+        else:
+            texts.append(text)
+    return texts
+
+
+def _describe_list(name: str, before: list[str], after: list[str]) -> list[str]:
+    lines = []
+    for step, old_start, old_end, new_start, new_end in SequenceMatcher(
+        a=before, b=after, autojunk=False
+    ).get_opcodes():
+        if step != "equal":
+            lines += [f"- {name}: {item}" for item in before[old_start:old_end]]
+            lines += [f"+ {name}: {item}" for item in after[new_start:new_end]]
+    return lines or [f"~ {name}: the same items, apart from any secret in them"]
 
 
 def _text(value: object) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,8 +29,9 @@ from kairos_fleet.apply.layers import (
     with_successors,
 )
 from kairos_fleet.apply.sealing import KIND
-from kairos_fleet.cli.apply_effect import check_effect
-from kairos_fleet.cli.apply_plan import PATIENCE, plan_changes
+from kairos_fleet.cli.apply_consequences import Consequences, find_consequences, names_of
+from kairos_fleet.cli.apply_effect import check_effect, cluster_settings_of
+from kairos_fleet.cli.apply_plan import PATIENCE, own_reader, plan_changes
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
@@ -40,9 +42,6 @@ from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.rollout.summary import Status
 from kairos_sdk.errors import OperationError
 from kairos_sdk.findings import read_details
-
-SHOWN = 8
-"""Machines that the heading of a difference names."""
 
 _EXAMPLES = examples(
     {
@@ -115,8 +114,7 @@ def _roll_out(
     for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
         click.echo(f"Warning: {printable(warning)}.", err=True)
     new = stack(kept_by_reset(old) if reset else old, layer)
-    remote = RemoteClient(client.api, signer.key, PATIENCE)
-    changes = plan_changes(remote, {each: (_values(old, each), _values(new, each)) for each in client.machines()})
+    changes, consequences = _plan(client, RemoteClient(client.api, signer.key, PATIENCE), definition, old, new)
     reinstalled = {}
     if is_listing := not (layer.values or layer.unset or reset):
         click.echo(_listing(new, client.machines()))
@@ -128,12 +126,14 @@ def _roll_out(
     is_for_all = reset and (stored is None or not is_complete or _contents(old) != _contents(new))
     # So does --unset, or the cluster would go on expecting what that machine has done.
     is_for_all |= bool(layer.unset) and not any(changes.values()) and _contents(old) != _contents(new)
+    is_for_all |= consequences.restarts_workers
     machines = [each for each, lines in changes.items() if lines or is_for_all or each.name in behind]
     if last and not is_complete and not (machines and _is_halted(client)):
         _warn_of_incomplete(last.title)
     if machines:
         sealed = SettingsFile(signer, new, list(changes))
-        client.start(_proposal(title, machines, sealed, base, _grouped(changes)), options)
+        details = [*_grouped(changes), *consequences.lines([each for each in machines if changes[each]] or machines)]
+        client.start(_ordered_by(consequences, _proposal(title, machines, sealed, base, details)), options)
     elif not is_listing:
         click.echo("No machine would change.")
     for machine, problem in reinstalled.items():
@@ -147,6 +147,25 @@ def _roll_out(
         }
         for machine, lines in changes.items()
     ]
+
+
+def _plan(
+    client: RolloutClient, remote: RemoteClient, definition: Definition, old: Sequence[Layer], new: Sequence[Layer]
+) -> tuple[dict[Machine, tuple[str, ...]], Consequences]:
+    """Return each machine's difference, and what that does to Kubernetes. Raises OperationError if it is refused."""
+    values = {each: (_values(old, each), _values(new, each)) for each in client.machines()}
+    own = own_reader(remote)
+    consequences = find_consequences(cluster_settings_of(client.machines()), definition, values, own)
+    consequences.refuse()
+    return plan_changes(remote, values, own), consequences
+
+
+def _ordered_by(consequences: Consequences, proposal: Proposal) -> Proposal:
+    """Return the rollout with the backup and the order of the machines that its changes need."""
+    masters_first = consequences.restarts_workers
+    return replace(
+        proposal, canary=not masters_first, masters_first=masters_first, needs_backup=consequences.needs_backup
+    )
 
 
 def _require_applied(names: Sequence[str], layers: Sequence[Layer]) -> None:
@@ -303,13 +322,12 @@ def _title(file: Path | None, *, is_removal: bool) -> str:
 
 def _grouped(changes: Mapping[Machine, tuple[str, ...]]) -> list[str]:
     """Format the changes to the settings. Machines with identical changes are listed together."""
-    groups: dict[tuple[str, ...], list[str]] = {}
+    groups: dict[tuple[str, ...], list[Machine]] = {}
     for machine, lines in changes.items():
-        groups.setdefault(lines, []).append(machine.name)
+        groups.setdefault(lines, []).append(machine)
     text = []
-    for lines, names in groups.items():
-        more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
-        text += [f"{', '.join(names[:SHOWN])}{more}:", *(f"  {printable(line)}" for line in lines)] if lines else []
+    for lines, machines in groups.items():
+        text += [f"{names_of(machines)}:", *(f"  {printable(line)}" for line in lines)] if lines else []
     return text
 
 

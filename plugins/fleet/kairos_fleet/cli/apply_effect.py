@@ -28,8 +28,8 @@ def check_effect(
 
     `machines` are all machines of the cluster. With `has_database`, its data is in an external database.
     """
-    engine = next((each.engine for each in machines if each.is_master and each.engine), "")
-    settings = _cluster_settings(engine)
+    engine = _engine_of(machines)
+    settings = cluster_settings_of(machines)
     if settings is None:
         return []
     shared = definition.shared or {}
@@ -90,7 +90,13 @@ def _check_registration(
     return [f"{problem}. Machines that join later get it. Change the existing Nodes with kubectl"]
 
 
-def _cluster_settings(engine: str) -> ClusterSettings | None:
+def _engine_of(machines: Sequence[Machine]) -> str:
+    return next((each.engine for each in machines if each.is_master and each.engine), "")
+
+
+def cluster_settings_of(machines: Sequence[Machine]) -> ClusterSettings | None:
+    """Return what the engine of these machines knows about settings, or None if it is not installed here."""
+    engine = _engine_of(machines)
     try:
         return load_engine(engine).cluster_settings() if engine else None
     except PluginError:  # this machine lacks the engine's plugin; the machines still test the change
