@@ -18,6 +18,9 @@ RETRY_TIME = 120.0
 RETRY_PAUSE = 2.0
 """Seconds between two attempts."""
 
+REMINDER = 15.0
+"""Seconds after which a command says again that it is still trying."""
+
 
 @dataclass(slots=True)
 class _Command:
@@ -34,8 +37,8 @@ def retry_read(request: Callable[..., _T], *arguments: object) -> _T:
     `ApiClient` does this for each GET. Use it for a POST that only reads, or that asks again for the same operation.
     Nothing is repeated until an agent has answered the command once, so a hung agent is reported at once.
     """
-    deadline = time.monotonic() + RETRY_TIME
-    has_reported = False
+    next_report = time.monotonic()
+    deadline = next_report + RETRY_TIME
     while True:
         try:
             return request(*arguments)
@@ -43,9 +46,10 @@ def retry_read(request: Callable[..., _T], *arguments: object) -> _T:
             command = _COMMAND.get()
             if command is None or not command.has_had_answer or time.monotonic() >= deadline:
                 raise
-        if not has_reported:
-            has_reported = True
-            sys.stderr.write(f"The agent or a master does not answer. Trying again for up to {RETRY_TIME:.0f} s.\n")
+        now = time.monotonic()
+        if now >= next_report:
+            next_report = now + REMINDER
+            sys.stderr.write(f"The agent or a master does not answer. Trying again for up to {deadline - now:.0f} s.\n")
         time.sleep(RETRY_PAUSE)
 
 

@@ -111,6 +111,13 @@ def test_the_repetitions_end_also_if_they_are_nested(clock):
     assert clock.now == retries.RETRY_TIME
 
 
+def test_a_command_that_keeps_trying_says_how_long_it_will(clock, capsys):
+    with agent("busy") as endpoint, with_retries(), pytest.raises(InterruptionError):
+        ApiClient(endpoint).get("status")
+    seconds = [int(line.split()[-2]) for line in capsys.readouterr().err.splitlines()]
+    assert seconds == [120, 104, 88, 72, 56, 40, 24, 8]
+
+
 def test_an_agent_that_has_never_answered_the_command_is_reported_at_once(monkeypatch):
     monkeypatch.setattr(client_module, "ANSWER_TIMEOUT", 0.05)
     with agent("hang", "one") as endpoint, with_retries(), pytest.raises(HungAgentError):
