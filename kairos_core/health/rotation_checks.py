@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kairos_core.model import Command, Finding, PeerId, Remedy, Severity
+from kairos_core.model import Command, Finding, FindingKind, PeerId, Remedy, Severity
 from kairos_core.trust.enrollment import MAX_BUNDLE, PendingMachine
 from kairos_core.trust.secret_rotation import SecretRotation
-from kairos_core.trust.secret_versions import orders_to_adopt
+from kairos_core.trust.secret_versions import is_adoption_unfinished, orders_to_adopt
 
 # The names of the checks in findings.
 DOOR = "door"
@@ -17,6 +17,9 @@ MAX_NAMED = 3
 
 WARN_AT = 0.8
 """The fraction of MAX_BUNDLE at which the warning starts. The approvals of 1,999 machines stay below it."""
+
+# The finding also appears while the command runs, which usually takes less than this delay.
+_KEY_REPLACEMENT_UNFINISHED = FindingKind("key-replacement-unfinished", delay=900.0)
 
 
 def waiting_finding(holder: SecretRotation, me: PeerId) -> Finding | None:
@@ -47,7 +50,15 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             "join by combining their secrets"
         )
         yield Finding(SECRET, Severity.NOTE, message, Command("kairos rotate"), code="rotations-conflict")
-    if holder.is_inherited or orders_to_adopt(holder.book):
+    if is_adoption_unfinished(holder.book):
+        yield Finding(
+            SECRET,
+            Severity.WRONG,
+            "the replacement of the operator key is not finished, so the former key may still give access",
+            Remedy("if its command has ended, run it again: ", Command("kairos operator adopt USER@HOST...")),
+            kind=_KEY_REPLACEMENT_UNFINISHED,
+        )
+    elif holder.is_inherited or orders_to_adopt(holder.book):
         message = "the operator key was replaced, and new machines cannot verify the orders of the former key"
         yield Finding(
             SECRET,

@@ -36,6 +36,9 @@ from kairos_core.trust.signed_orders import (
     sign_order,
 )
 
+ADOPTING = "operator/adopting"
+"""The signed value that exists from the first change of `kairos operator adopt` to its last."""
+
 VERSION_ID_BYTES = 8
 """Bytes of the secret's hash that form a version's ID. An order has room for the IDs of 1,900 earlier versions."""
 
@@ -135,6 +138,16 @@ def orders_to_adopt(book: OrderBook) -> list[Order]:
     Orders that distribute the network secret are excluded.
     """
     return [order for order in book if book.is_inherited(order) and order.kind not in SECRET_VERSION_KINDS]
+
+
+def adoption_id(book: OrderBook) -> str:
+    """Return the value of ADOPTING. It names the network, since a rebuild copies signed values into another one."""
+    return f"{book.network.hex()} {book.operator}"
+
+
+def is_adoption_unfinished(book: OrderBook) -> bool:
+    """Return True if `kairos operator adopt` has begun for the current key, and has not come to its end."""
+    return book.signed_values(ADOPTING).get("") == adoption_id(book)
 
 
 def _read_version(order: Order, book: OrderBook) -> SecretVersion | None:

@@ -22,8 +22,8 @@ from kairos_core.model import PeerId, Severity
 from kairos_core.trust.known_members import KnownMembers
 from kairos_core.trust.proof import PROOF
 from kairos_core.trust.secret_rotation import SecretRotation, decode_bundle
-from kairos_core.trust.secret_versions import SecretVersionSigner, can_seal_to
-from kairos_core.trust.signed_orders import REVOKE, Order, OrderBook, sign_order
+from kairos_core.trust.secret_versions import ADOPTING, SecretVersionSigner, adoption_id, can_seal_to
+from kairos_core.trust.signed_orders import REVOKE, VALUE, Order, OrderBook, sign_order
 
 RANDOM = Random(1)
 OPERATOR = Identity(bytes(32))
@@ -240,6 +240,19 @@ def test_replacing_the_operator_key_keeps_the_secret_and_the_revocations() -> No
     rotation = SecretVersionSigner(NEW_KEY, member.book, RANDOM.randbytes).rotate(member.members)
     assert member.hear(rotation) == absent.hear(rotation) not in (secret, stolen.hear(rotation))
     assert sorted(decode_bundle(member.rotation.bundle())) == sorted(order.raw for order in rotation)
+
+
+def test_an_unfinished_replacement_of_the_key_is_a_problem_only_in_its_own_network() -> None:
+    member = Machine("member")
+    replace_key(member)
+
+    def problems(serial: int, body: dict[str, str]) -> list[tuple[str, Severity]]:
+        member.hear([sign_order(Order(VALUE, ADOPTING, serial, body), NEW_KEY, FIRST.network)])
+        return [(each.code, each.verdict) for each in examine_eras(member.rotation, ())]
+
+    assert problems(1, {"value": adoption_id(member.book)}) == [("key-replacement-unfinished", Severity.WRONG)]
+    assert problems(2, {}) == []
+    assert problems(3, {"value": adoption_id(OrderBook(NEW_KEY.peer_id, b"another network"))}) == []
 
 
 def test_a_member_that_still_trusts_the_old_operator_key_blocks_a_secret_rotation() -> None:

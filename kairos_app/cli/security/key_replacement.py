@@ -5,6 +5,8 @@
    because no agent accepts a former key's orders from the network. The signed value `ADOPTED` marks the end.
 3. The cluster's file on this computer gets the key.
 4. Plugins seal their data for the new key, and say what the holder of the former key still has.
+
+From step 2 to the end, the signed value `ADOPTING` lets the status report that the command must run again.
 """
 
 from __future__ import annotations
@@ -35,7 +37,13 @@ from kairos_core.host.files import read_documents, read_text_file, write_whole
 from kairos_core.interfaces.extension import Extension, Login
 from kairos_core.interfaces.loss import Exposure, KeyChange
 from kairos_core.model import PeerId
-from kairos_core.trust.secret_versions import has_inherited_secret, orders_to_adopt
+from kairos_core.trust.secret_versions import (
+    ADOPTING,
+    adoption_id,
+    has_inherited_secret,
+    is_adoption_unfinished,
+    orders_to_adopt,
+)
 from kairos_core.trust.signed_orders import VALUE, OrderBook, sign_order
 
 ADOPTED = "operator/adopted"
@@ -213,7 +221,8 @@ def adopt_through(client: ApiClient, options: Options) -> None:
         raise ControlError(_NOT_REPLACED)
     state = client.get("members")
     bridges = {row["peer"] for row in state["members"] if row["is_bridge"]}
-    inherited = [order for order in orders_to_adopt(book) if (order.kind, order.subject) != (VALUE, ADOPTED)]
+    marks = ((VALUE, ADOPTING), (VALUE, ADOPTED))
+    inherited = [order for order in orders_to_adopt(book) if (order.kind, order.subject) not in marks]
     if not (_is_adopted(book) or inherited) and (state["me"] in bridges or state["is_waiting"]):
         raise ControlError(f"nothing was changed, because only a master has the former key's orders. {_NAME_MACHINES}")
     rotates = bool(options.without) or has_inherited_secret(book) or not _is_adopted(book)
@@ -237,6 +246,7 @@ def adopt_through(client: ApiClient, options: Options) -> None:
         "NODE. Undo unwanted orders afterwards."
     )
     confirm("Are these orders and machines yours?", yes=options.yes, advice=advice)
+    signer.set_value(ADOPTING, adoption_id(book))
     latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
     copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
     signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
@@ -292,6 +302,9 @@ def finish(api: str | None) -> None:
     change = KeyChange(api=api)
     try:
         change_key(change)
+        signer = Signer.require(client, _PURPOSE)
+        if is_adoption_unfinished(signer.book):
+            signer.set_value(ADOPTING, None)
     except KairosError as error:
         raise ControlError(
             f"{str(error).rstrip('.')}.\nThe machines trust the new key, but some data is not sealed for it yet. To "
