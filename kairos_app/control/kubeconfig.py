@@ -15,10 +15,11 @@ from kairos_core.agent.agent import Node
 from kairos_core.cluster.generations.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.generations.unused import Use
 from kairos_core.cluster.masters import roles
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import MAX_SENTENCE, View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role
 from kairos_core.runtime.unused_cluster import report_use
+from kairos_sdk.text import clean
 
 
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
@@ -36,7 +37,8 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     if decision is None and node.kind == "operator" and view.alive <= {view.me}:
         raise ControlError("this bridge has not reached any node yet. See: kairos doctor")
     if decision is None:
-        raise ControlError(f"there is no cluster yet: {actions.message or actions.phase}. See: kairos status")
+        reason = _reason_of_nodes(view) if node.kind == "operator" else actions.message or actions.phase
+        raise ControlError(f"there is no cluster yet: {reason}. See: kairos status")
     if not actions.local.durable.served and is_disputed(view, decision):
         raise ControlError(DISPUTED)
     masters = roles.masters(view, decision)
@@ -101,3 +103,10 @@ def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
     if view.alive.isdisjoint(masters):
         return "no master is online to share the kubeconfig with this node. See: kairos status"
     return NOT_SHARED_YET
+
+
+def _reason_of_nodes(view: View) -> str:
+    """Return what the nodes wait for. A bridge takes no part in the election, so its own message does not tell."""
+    reports = (view.reports[peer] for peer in sorted(view.candidates()) if peer in view.reports)
+    message = next((each.message for each in reports if each.message), "")
+    return clean(message, MAX_SENTENCE) or "the nodes have not elected a master"

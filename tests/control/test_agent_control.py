@@ -15,7 +15,7 @@ from kairos_core.agent.agent import Node
 from kairos_core.cluster.actions import Actions
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.local_state import LocalState
-from kairos_core.cluster.view import Report, View
+from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.config import parse_config
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.token import format_token
@@ -207,6 +207,16 @@ async def test_a_kubeconfig_is_expected_only_from_a_master_that_is_online(contro
     alive = frozenset({me, master} if is_online else {me})
     node.reconciler.look = lambda: View(me=me, alive=alive, reports={master: Report(engine="ready")})
     with pytest.raises(ControlError, match=re.escape(reason)):
+        control.kubeconfig()
+
+
+async def test_a_bridge_says_what_the_nodes_wait_for(control, node):
+    me, other = node.driver.me, PeerId(b"m" * 32)
+    node.kind = "operator"
+    reports = {other: Report(message="1 of 2 nodes are here")}
+    nodes = {other: NodeEntry(other)}
+    node.reconciler.look = lambda: View(me=me, alive=frozenset({me, other}), nodes=nodes, reports=reports)
+    with pytest.raises(ControlError, match="there is no cluster yet: 1 of 2 nodes are here"):
         control.kubeconfig()
 
 
