@@ -44,6 +44,7 @@ def register_routes(register: Register[Sequence[object]]) -> None:
     register("rollouts", lambda: import_module("kairos_fleet.routes").ROLLOUT_ROUTES)
     register("fleet-remote", lambda: import_module("kairos_fleet.routes").REMOTE_ROUTES)
     register("fleet-restore", lambda: import_module("kairos_fleet.routes").RESTORE_ROUTES)
+    register("fleet-masters", lambda: import_module("kairos_fleet.master_routes").ROUTES)
 
 
 @hookimpl
