@@ -1,13 +1,13 @@
 """Summarizes the network's state in one finding, which `kairos status` and `kairos doctor` show first. No I/O.
 
-Unresponsive machines have the highest priority. A machine that reaches no other is probably disconnected itself, so its
-summary blames no other machine and gives no advice that would create a second cluster.
+A missing master has the highest priority, and then unresponsive machines. A machine that reaches no other is probably
+disconnected itself, so its summary blames no other machine and gives no advice that would create a second cluster.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from enum import StrEnum
 
@@ -83,11 +83,44 @@ def judge(it: Situation, findings: Sequence[Finding]) -> Finding:
     wrong = _problems_of_cluster(findings)
     if not wrong:
         return _progress(it)
-    first = min(wrong, key=lambda each: _has_cause(each, Cause.ANY_PROBLEM))
-    message = first.message
-    if len(wrong) > 1:
-        message += f" (and {len(wrong) - 1} more: kairos doctor)"
-    return replace(first, check=NETWORK, message=message)
+    first = _without_master(it, wrong) if _awaits_master(it) else _most_fundamental(wrong)
+    more = len(wrong) - any(_is_same(first, each) for each in wrong)
+    message = f"{first.message} (and {more} more: kairos doctor)" if more else first.message
+    return replace(first, check=NETWORK, verdict=Severity.WRONG, message=message)
+
+
+def _is_same(first: Finding, second: Finding) -> bool:
+    return (first.check, first.code, first.subject) == (second.check, second.code, second.subject)
+
+
+def _most_fundamental(problems: Iterable[Finding]) -> Finding:
+    return min(problems, key=lambda each: _has_cause(each, Cause.ANY_PROBLEM))
+
+
+def _awaits_master(it: Situation) -> bool:
+    """Return True if all masters answer, but none serves the Kubernetes API, and that was not planned."""
+    is_planned = it.is_in_maintenance(it.masters) or bool(it.decision and it.decision.is_paused)
+    return it.lacks_master and bool(it.masters) and it.masters <= it.view.alive and not is_planned
+
+
+def _without_master(it: Situation, problems: Sequence[Finding]) -> Finding:
+    """Say that the cluster has no master, and why. No problem with another subject is worse."""
+    states = machine_states(it)
+    if stopped := {peer for peer in it.masters if states.get(peer) is MachineState.STOPPED}:
+        return _stopped(it, stopped)
+    if causes := [each for each in problems if _concerns_master(it, each)]:
+        cause = _most_fundamental(causes)
+        return replace(cause, message=f"{cause.message.rstrip('.')}; the cluster has no master")
+    message = f"{it.names_of(it.masters)} {_is_or_are(len(it.masters))} not ready yet{_NO_MASTER}"
+    return Finding(NETWORK, Severity.NOTE, message, Command("kairos doctor"), code="machines-starting")
+
+
+def _concerns_master(it: Situation, problem: Finding) -> bool:
+    """Return True if a problem may be the reason why no master serves."""
+    if problem.check == ONE_CLUSTER or problem.subject in map(it.name_of, it.masters):
+        return True
+    is_of_this_machine = problem.kind is not None and problem.kind.is_per_machine
+    return is_of_this_machine and it.view.me in it.masters
 
 
 def judge_from_bridge(it: Situation, findings: Sequence[Finding]) -> Finding:
@@ -191,8 +224,12 @@ def _by_state(it: Situation) -> defaultdict[MachineState, set[PeerId]]:
 def _silence(it: Situation, findings: Sequence[Finding]) -> Finding:
     """Summarize a network in which machines do not answer. A planned restart is wrong too: it may never end."""
     verb = "does" if len(it.silent) == 1 else "do"
-    message = f"{it.names_of(it.silent)} {verb} not answer{_effect_of_silence(it)}"
-    message += "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
+    silence = f"{it.names_of(it.silent)} {verb} not answer"
+    revoked = "".join(f"; {each.message}" for each in findings if each.check == REVOCATION)
+    if _awaits_master(it):
+        worst = _without_master(it, _problems_of_cluster(findings))
+        return replace(worst, check=NETWORK, verdict=Severity.WRONG, message=f"{worst.message}; {silence}{revoked}")
+    message = f"{silence}{_effect_of_silence(it)}{revoked}"
     return Finding(NETWORK, Severity.WRONG, message, _remedy_for_silence(it, findings), code="machines-offline")
 
 
@@ -258,12 +295,7 @@ def _progress(it: Situation) -> Finding:
             message += effect
         return Finding(NETWORK, Severity.NOTE, message, WATCH, code="machines-starting")
     if stopped:
-        names = it.names_of(stopped)
-        message = f"Kubernetes was stopped on {names}"
-        if it.lacks_master:
-            message += _NO_MASTER
-        remedy = Remedy(f"on {names}: ", Command("kairos engine start"))
-        return Finding(NETWORK, Severity.NOTE, message, remedy, code="machines-stopped")
+        return _stopped(it, stopped)
     if leaving:
         message = f"{it.names_of(leaving)} {_is_or_are(len(leaving))} leaving{effect}"
         return Finding(NETWORK, Severity.NOTE, message, WATCH, code="machines-leaving")
@@ -271,6 +303,15 @@ def _progress(it: Situation) -> Finding:
         return Finding(NETWORK, Severity.NOTE, f"no master has answered yet{effect}", WATCH, code="no-master-yet")
     message = f"all {len(it.nodes)} machines are ready" if len(it.nodes) > 1 else "the only machine is ready"
     return Finding(NETWORK, Severity.OK, message)
+
+
+def _stopped(it: Situation, machines: Collection[PeerId]) -> Finding:
+    names = it.names_of(machines)
+    message = f"Kubernetes was stopped on {names}"
+    if it.lacks_master:
+        message += _NO_MASTER
+    remedy = Remedy(f"on {names}: ", Command("kairos engine start"))
+    return Finding(NETWORK, Severity.NOTE, message, remedy, code="machines-stopped")
 
 
 def _describe_unready(it: Situation, unready: frozenset[PeerId]) -> str:

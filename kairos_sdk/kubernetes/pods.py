@@ -80,6 +80,7 @@ class Pod:
     is_terminating: bool
     trouble: Trouble | None
     unix_created: float = 0.0
+    restarts: int = 0  # of all its containers
 
     @property
     def is_finished(self) -> bool:
@@ -111,6 +112,7 @@ def read_pod(item: Object) -> Pod:
         is_terminating="deletionTimestamp" in metadata,
         trouble=_trouble_of(item.get("status", {})),
         unix_created=datetime.fromisoformat(created).timestamp() if created else 0.0,
+        restarts=sum(each.get("restartCount", 0) for each in item.get("status", {}).get("containerStatuses") or ()),
     )
 
 

@@ -211,7 +211,7 @@ def test_each_failed_machine_is_a_problem_of_its_own_whatever_its_message() -> N
 
 
 def test_the_summary_has_the_code_and_the_commands_of_the_problem_that_it_repeats() -> None:
-    facts = replace(HEALTHY, clock="a day off")
+    facts = replace(HEALTHY, view=replace(VIEW, reports={A: Report(engine="ready", phase="ready")}), clock="a day off")
     summary = judge(facts.situation, examine(facts))
     assert (summary.check, summary.code, summary.commands) == ("network", "clock-skew", ("timedatectl set-ntp true",))
 

@@ -139,7 +139,7 @@ def test_stopped_and_leaving_machines_do_not_count_as_ready() -> None:
     reports = {**READY, C: STOPPED, D: Report(engine="ready", phase="leaving")}
     assert seen(A, B, C, D, reports=reports).message == "e does not answer; 2 of the other 4 are ready"
     assert seen(*NODES, reports={**reports, C: READY[C]}).message == "d is leaving"
-    assert seen(A, B, C, D, reports={**READY, A: STOPPED}).message == "e does not answer; the other 4 are not ready"
+    assert seen(A, B, C, D, reports={**READY, C: STOPPED}).message == "e does not answer; 3 of the other 4 are ready"
 
 
 def test_no_worker_counts_as_ready_while_no_master_is_available() -> None:
@@ -223,3 +223,33 @@ def test_a_machine_whose_entries_have_expired_is_still_expected() -> None:
     assert machine_states(it)[E] == "silent"
     assert judge(it, ()).message == "e does not answer; the other 4 are ready"
     assert judge(it, ()).commands == ("kairos node remove e",)
+
+
+def without_master(report: Report, *findings: Finding, alive: frozenset[PeerId] = frozenset(NODES)) -> Finding:
+    return judge(replace(HEALTHY, view=replace(VIEW, alive=alive, reports={**READY, A: report})), findings)
+
+
+LATE = Finding("volumes", Severity.WRONG, "a volume has no backup", "kubectl", code="volume-backup-late", subject="db")
+
+
+def test_a_missing_master_comes_before_any_other_problem() -> None:
+    stopped = without_master(STOPPED, LATE)
+    assert stopped.message.startswith("Kubernetes was stopped on a, so the cluster has no master")
+    assert stopped.message.endswith("(and 1 more: kairos doctor)")
+    assert (stopped.verdict, stopped.commands) == (Severity.WRONG, ("kairos engine start",))
+    starting = without_master(Report(engine="starting", phase="starting"), LATE)
+    assert starting.message.startswith("a is not ready yet, so the cluster has no master")
+
+
+def test_a_missing_master_comes_before_an_offline_worker() -> None:
+    summary = without_master(STOPPED, alive=frozenset((A, B, C, D)))
+    assert summary.message.startswith("Kubernetes was stopped on a, so the cluster has no master")
+    assert (summary.verdict, summary.message.endswith("; e does not answer")) == (Severity.WRONG, True)
+
+
+def test_the_failure_of_the_only_master_is_named_with_its_effect() -> None:
+    kind = FindingKind("kubernetes-failed", cause=Cause.ANY_PROBLEM)
+    failure = Finding("other nodes", Severity.WRONG, "a: k3s has exited", "kairos doctor a", kind=kind, subject="a")
+    summary = without_master(Report(engine="failed", phase="failed"), LATE, failure)
+    assert summary.message == "a: k3s has exited; the cluster has no master (and 1 more: kairos doctor)"
+    assert summary.remedy == "kairos doctor a"

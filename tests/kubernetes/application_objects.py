@@ -33,6 +33,10 @@ def working(name, *claims, node="node-1", **options):
     return [ingress(name), service(name), deployment(name, *claims, **options), endpoints(name, node)]
 
 
+def ingress_controller():
+    return [{**service("controller"), "status": ADDRESS}, endpoints("controller", "node-1")]
+
+
 def unready_pod(name, state=None, *, node="node-1", phase="Running", condition=UNREADY, **container):
     containers = [{"name": "main", "state": state or {"running": {}}, **container}]
     status = {"phase": phase, "conditions": [condition], "containerStatuses": containers}

@@ -26,14 +26,18 @@ async def create(story, *items):
 
 async def serve(story, *hosts):
     """Create an application with a ready pod, and return its ingress controller."""
+    controller = await Webhook.start(story.hosts[-1].machine, 80)
+    await publish(story, *hosts)
+    return controller
+
+
+async def publish(story, *hosts):
     story.world.laptop.machine.path("/run/public.yaml").write_text("p2p: {apps: {private: false}}")
     await story.kairos("apply", "/run/public.yaml", "--yes")
     node = story.hosts[-1]
-    controller = await Webhook.start(node.machine, 80)
     ingress = ingress_object("shop", "") | {"status": {"loadBalancer": {"ingress": [{"ip": str(node.machine.ipv4)}]}}}
     ingress["spec"]["rules"] = [ingress["spec"]["rules"][0] | {"host": host} for host in hosts]
     await create(story, service("shop"), endpoints("shop", node.name), running_deployment("shop"), ingress)
-    return controller
 
 
 def subjects(messages):
@@ -80,6 +84,26 @@ async def broken_applications(lab):
 
 def test_each_outage_is_one_problem_and_changes_no_exit_code(runner):
     runner.run(broken_applications)
+
+
+async def missing_controller(lab):
+    story = await Story.begin(lab)
+    attempt = story.world.terminal.attempt
+    await publish(story, "shop.kairos")
+    await story.wait(30)
+    assert " unknown " in (await attempt("open")).text
+
+    assert subjects(await story.news(20)) == ["shop.kairos"]
+    doctor = await story.hosts[0].machine.run("kairos", "doctor", check=False)
+    assert "shop.kairos is down: no ingress controller runs" in doctor.stdout
+
+    await Webhook.start(story.hosts[-1].machine, 80)
+    await story.wait(90)
+    assert " ready " in (await attempt("open")).text
+
+
+def test_a_host_is_down_until_an_ingress_controller_answers(runner):
+    runner.run(missing_controller)
 
 
 async def many_hosts(lab):

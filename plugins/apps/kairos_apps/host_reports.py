@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from kairos_apps.backends import Service, Verdict, first_names
 from kairos_apps.gateways import CHECK_GATEWAYS
+from kairos_apps.probes import Reach
 from kairos_apps.report import ANSWERING, MAX_CLAIMS, MAX_ITEMS, MAX_TEXT, PathReport, Report, State
 from kairos_apps.states import Backend, HostState, Problem
 from kairos_core.model import Command, Remedy
@@ -18,6 +19,14 @@ _CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress
 """The names that the charts of some ingress controllers give to their pods."""
 
 _NO_SERVICE = Verdict(state=State.UNKNOWN, reason="it leads to no Service, so Kairos cannot check it")
+
+_CHECK_CONTROLLER = Command("kubectl get pods,services -A")
+
+_NO_CONTROLLER = Verdict(
+    state=State.UNKNOWN,
+    reason="its pods are ready, but no ingress controller has a Service, or has answered a probe",
+    remedy=_CHECK_CONTROLLER,
+)
 
 
 def web_port(service: Service) -> int | None:
@@ -33,12 +42,31 @@ def is_known_controller(service: Service) -> bool:
 
 def judge_controller(verdicts: Sequence[Verdict]) -> Verdict:
     """Return the state of a host's ingress controller, given the Services that may be it. One that answers will do."""
-    if not verdicts or any(each.state in ANSWERING for each in verdicts):
+    if not verdicts:
+        return _NO_CONTROLLER
+    if any(each.state in (State.READY, State.DEGRADED) for each in verdicts):
         return Verdict(state=State.READY)
+    if doubt := next((each for each in verdicts if each.state is State.UNKNOWN), None):
+        reason = f"the ingress controller may not answer: {doubt.reason}"
+        return Verdict(state=State.UNKNOWN, reason=reason, remedy=doubt.remedy)
     best = max(verdicts, key=lambda each: each.state.rank)
     state = State.STARTING if best.state is State.STARTING else State.DOWN
     reason = f"the ingress controller has no ready pod: {best.reason}"
     return Verdict(state=state, reason=reason, remedy=best.remedy, workloads=best.workloads)
+
+
+def with_reach(controller: Verdict, reach: Reach) -> Verdict:
+    """Return the state of an ingress controller after the probes. One on the host network needs no Service."""
+    if controller == _NO_CONTROLLER and reach is Reach.OPEN:
+        return Verdict(state=State.READY)
+    if controller == _NO_CONTROLLER and reach is Reach.REFUSED:
+        reason = "no ingress controller runs: none has a Service, and the nodes refuse connections to ports 80 and 443"
+        remedy = Remedy("install one, such as Traefik, or find out why it is gone: ", _CHECK_CONTROLLER)
+        return Verdict(state=State.DOWN, reason=reason, remedy=remedy)
+    if controller.state is State.READY and reach in (Reach.SILENT, Reach.REFUSED):
+        reason = "the ingress controller has a ready pod, but the master cannot connect to port 80 or 443 of its nodes"
+        return Verdict(state=State.UNKNOWN, reason=reason, remedy=Command("kairos cluster test"))
+    return controller
 
 
 def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: Verdict) -> Report:
@@ -47,6 +75,8 @@ def report_of(host: HostState, verdicts: Mapping[Backend, Verdict], controller: 
     https = host.https_problem or Problem("")
     worst = set(sorted(verdicts, key=lambda each: verdicts[each].state.rank)[:MAX_ITEMS])
     found = verdicts.values()
+    if verdict.state is controller.state:  # no path answers without the controller
+        verdicts = {path: _behind(controller, each) for path, each in verdicts.items()}
     return Report(
         host=host.host,
         state=verdict.state,
@@ -89,6 +119,10 @@ def _logs(report: Report) -> str:
     return Command(f"kubectl logs -n {namespace} service/{name}")
 
 
+def _behind(controller: Verdict, path: Verdict) -> Verdict:
+    return replace(path, state=controller.state) if path.state is State.READY else path
+
+
 def _path(backend: Backend, verdict: Verdict) -> PathReport:
     return PathReport(clean(backend.path, 200), str(backend), verdict.state, clean(verdict.reason, MAX_TEXT))
 
@@ -102,6 +136,9 @@ def _judge_host(host: HostState, verdicts: Mapping[Backend, Verdict], controller
         return paths
     if host.is_custom and not host.addresses and not host.problem:  # a tunnel may serve it, and not that controller
         return _without_address(host) if paths.state is State.READY else paths
+    if controller.state is State.UNKNOWN:  # any other reason says more
+        verdict = _judge_host(host, verdicts, Verdict(state=State.READY))
+        return controller if verdict.state is State.READY else verdict
     entrance = controller
     if host.problem and (host.addresses or controller.state is State.READY):  # else it only lacks the controller
         # A host that is routed, but has no name, still answers a client that knows its address.

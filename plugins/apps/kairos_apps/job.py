@@ -39,7 +39,9 @@ _OUTAGE = FindingKind("application-outage")
 _HOST_DOWN = replace(_OUTAGE, notifies_as_note=True)  # the same code, so a new reason does not make a new problem
 _WORKLOAD_DOWN = FindingKind("workload-down", notifies_as_note=True)
 _CRON_JOB_FAILED = FindingKind("cronjob-failed", notifies_as_note=True)
+_CHART_FAILED = FindingKind("helm-chart-failed")
 _MORE_DOWN = FindingKind("more-workloads-down", notifies_as_note=True)
+_BLIND = FindingKind("applications-unchecked", is_per_machine=True, notifies_as_note=True)
 
 _CA_EXPIRING = FindingKind("https-ca-expiring", cause=Cause.NONE)
 
@@ -94,6 +96,9 @@ class AppsJob(Job):
             verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
             findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
         findings += _notes_in(health_entry(self._host, WORKLOAD_HEALTH))
+        if self._monitor and self._host.engine_state is EngineState.READY and (reason := self._monitor.blindness):
+            message = f"this master does not know the state of the applications, because {reason}"
+            findings.append(Finding("applications", Severity.NOTE, message, Command("kairos engine logs"), kind=_BLIND))
         findings += examine_lan_only(self._host, self._pool)
         broken = {(NOT_SERVED, each.host) for each in outages}  # the outage gives this problem as its reason
         problems = _problems_in(responsible_master(self._host)[1])
@@ -125,13 +130,16 @@ def _outage_finding(outage: Outage) -> Finding:
 
 
 def _notes_in(entry: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield the findings of the topic WORKLOAD_HEALTH. They are notes, so that they change no exit code."""
+    """Yield the findings of the topic WORKLOAD_HEALTH. Most are notes, so that they change no exit code."""
     outages = outages_in(entry)
     for outage in outages:
         note = replace(_outage_finding(outage), verdict=Severity.NOTE)
         if outage.workload_kind == "CronJob":
             message = f"{outage.host} has failed: {outage.reason}"
             yield replace(note, check=_WORKLOADS, message=message, kind=_CRON_JOB_FAILED)
+        elif outage.workload_kind == "Job":
+            message = f"the {outage.host} of a HelmChart fails: {outage.reason}"
+            yield replace(note, verdict=Severity.WRONG, message=message, kind=_CHART_FAILED)
         elif outage.workload_kind:
             yield replace(note, check=_WORKLOADS, kind=_WORKLOAD_DOWN)
         elif outage.state == "down":

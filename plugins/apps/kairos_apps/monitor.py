@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kairos_apps.backends import Verdict, judge, judge_workload
 from kairos_apps.derived import Derived
-from kairos_apps.host_reports import judge_controller, report_of, web_port, with_failed_probe
+from kairos_apps.host_reports import judge_controller, report_of, web_port, with_failed_probe, with_reach
 from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH
 from kairos_apps.observations import Observations
 from kairos_apps.outages import Outages
@@ -22,7 +22,7 @@ from kairos_apps.prober import Prober
 from kairos_apps.probes import probe_of
 from kairos_apps.report import PAGE, Report, State, matching
 from kairos_apps.states import HostState
-from kairos_apps.workloads import CronJob, WorkloadKey, judge_cron_job
+from kairos_apps.workloads import ChartJob, CronJob, WorkloadKey, judge_chart_job, judge_cron_job
 from kairos_core import JobHost
 from kairos_core.interfaces.job import ActivityState
 from kairos_core.model import Command, Remedy
@@ -131,6 +131,12 @@ class Monitor:
             rows.append(row)
             last = key
         return {"reports": rows, "next": last if len(rows) < len(keys) else ""}
+
+    @property
+    def blindness(self) -> str:
+        """Why this master has withdrawn its entries, or ""."""
+        is_lasting = self._blind_since is not None and time.monotonic() >= self._blind_since + BLIND_TIME
+        return self._observations.error if is_lasting else ""
 
     @property
     def _error(self) -> str:
@@ -267,9 +273,11 @@ class Monitor:
             return judge_controller([self._verdict(each) for each in ports])
         host = self._hosts[key]
         verdicts = {each: self._verdict(_Port(each.namespace, each.service, each.port)) for each in host.backends}
-        report = report_of(host, verdicts, self._verdict(_Controller(host.addresses)))
+        controller = self._verdict(_Controller(host.addresses))
+        report = report_of(host, verdicts, controller)
         self._prober.want(key, probe_of(host, report, self._observations.controllers_at(host.addresses).values()))
-        return report
+        probed = with_reach(controller, self._prober.reach_of(key))
+        return report if probed == controller else report_of(host, verdicts, probed)
 
     def _verdict(self, key: _Port | _Controller) -> Verdict:
         verdict: Verdict | None = self._derived.value_of(key)
@@ -302,6 +310,8 @@ class Monitor:
         facts = self._observations.facts_of_workload(record, times)
         if isinstance(record, CronJob):
             return judge_cron_job(record, self._observations.jobs_of(record), facts)
+        if isinstance(record, ChartJob):
+            return judge_chart_job(record, facts)
         return judge_workload(facts)
 
     def _as_planned(self, verdict: Verdict, unix_now: float) -> Verdict:

@@ -15,10 +15,13 @@ from kairos_apps.derived import Derived
 from kairos_apps.host_reports import is_known_controller, web_port
 from kairos_apps.workloads import (
     PROGRESS_TIME,
+    ChartJob,
     CronJob,
     FinishedJob,
     Unready,
+    Watched,
     WorkloadKey,
+    read_chart_job,
     read_cron_job,
     read_job,
     read_single_pod,
@@ -94,6 +97,7 @@ _WORKLOADS: dict[str, Query[Any]] = {
         for kind in ("Deployment", "StatefulSet", "DaemonSet")
     },
     "CronJob": Query("batch/v1/CronJob", read_cron_job),
+    "Job": Query("batch/v1/Job", read_chart_job),
     "Pod": Query("Pod", read_single_pod),
 }
 """The workloads that need a verdict, by kind."""
@@ -165,15 +169,15 @@ class Observations:
         self._changed_workloads.clear()
         return changed
 
-    def workload(self, key: WorkloadKey) -> Unready | CronJob | None:
+    def workload(self, key: WorkloadKey) -> Watched | None:
         """Return the record of a workload, or None if it needs no verdict."""
         return self._tables[_WORKLOADS[key.kind]].objects.get(key.name)
 
-    def facts_of_workload(self, record: Unready | CronJob, times: tuple[float, float]) -> Facts:
+    def facts_of_workload(self, record: Watched, times: tuple[float, float]) -> Facts:
         """Return the facts about a workload, as `facts_of` does for a port."""
         workload = record.workload
         identity = workload.kind, workload.name
-        if isinstance(record, Unready) and record.selector:
+        if isinstance(record, Unready | ChartJob) and record.selector:
             selected = self._selected_pods(workload.namespace, record.selector)
             pods = [pod for pod in selected if pod.owner in (identity, None)]
         else:
@@ -254,7 +258,7 @@ class Observations:
     def _touch(self, query: Query[Any], key: str, record: Any) -> None:
         if query is _UNREADY_PODS:
             self._touch_labels(record.namespace, record.template.labels)
-        if isinstance(record, Unready | CronJob):
+        if isinstance(record, Watched):
             self._changed_workloads.add(WorkloadKey(record.workload.kind, key))
         if query is _UNREADY_NODES:
             self._derived.touch(("node", key))

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 
-from kairos_apps.listing import WORKLOAD_HEALTH, outages_in
-from kairos_apps.probes import Outcome, Probe, ProbeClient, node_addresses
+from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH, outages_in
+from kairos_apps.probes import Outcome, Probe, ProbeClient, Reach, node_addresses
 from kairos_core import JobHost
 
 TIME_PER_HOST = 3.0
@@ -42,10 +42,12 @@ class _Target:
     last: Outcome | None = None
     failures: int = 0
     reason: str = ""
+    misses: int = 0  # probes in a row without a connection
+    reach: Reach = Reach.UNTESTED
 
 
 class Prober:
-    """`changed` gets each host whose `failure_of` has changed."""
+    """`changed` gets each host whose `failure_of` or `reach_of` has changed."""
 
     def __init__(self, host: JobHost, changed: Callable[[str], None]) -> None:
         self._host = host
@@ -54,14 +56,15 @@ class Prober:
         self._targets: dict[str, _Target] = {}
         self._next_round = -math.inf
         self._rescheduled = asyncio.Event()
-        self._inherited = self._read_outages()  # these outages continue at the first failure
+        self._take_over_outages()
 
     def want(self, name: str, probe: Probe | None) -> None:
         """Set the probe of a host. With None, stop probing it, and forget its failure."""
+        known = self._targets.get(name)
         if probe is None:
             self._targets.pop(name, None)
-        elif name in self._targets and self._targets[name].probe.path == probe.path:
-            self._targets[name].probe = probe
+        elif known and (known.probe.path, known.probe.has_service) == (probe.path, probe.has_service):
+            known.probe = probe
         else:
             self._targets[name] = _Target(probe, time.monotonic() + FIRST_DELAY)
             self._rescheduled.set()
@@ -69,6 +72,10 @@ class Prober:
     def failure_of(self, name: str) -> str:
         """Return how the page of a host keeps failing, or ""."""
         return self._targets[name].reason if name in self._targets else ""
+
+    def reach_of(self, name: str) -> Reach:
+        """Return whether the ingress controller of a host accepts connections. Only lasting failures count."""
+        return self._targets[name].reach if name in self._targets else Reach.UNTESTED
 
     async def run(self) -> None:
         """Work until cancelled."""
@@ -79,7 +86,7 @@ class Prober:
                 self._rescheduled.clear()
                 if not self._host.is_acting_master:
                     await self._stand_by()
-                    self._inherited = self._read_outages()
+                    self._take_over_outages()
                 await self._start_due_probes(tasks)
                 self._client.close()
                 due = min((each.due for each in self._targets.values()), default=math.inf)
@@ -95,7 +102,7 @@ class Prober:
                 return
         for name, target in self._targets.items():
             self._targets[name] = _Target(target.probe, time.monotonic())
-            if target.reason:
+            if target.reason or target.reach is not Reach.UNTESTED:
                 self._changed(name)
         await self._host.wait_until(lambda: self._host.is_acting_master)
 
@@ -117,6 +124,9 @@ class Prober:
         if name in self._inherited:
             self._inherited.remove(name)
             target.failures = FAILURES
+        if name in self._inherited_misses:
+            self._inherited_misses.remove(name)
+            target.misses = FAILURES
         # An application may count a GET as a visit, but some hang up on a HEAD. So GET only confirms an outage.
         outcome = await self._head(target)
         is_lasting = target.failures + 1 >= FAILURES
@@ -127,7 +137,8 @@ class Prober:
             target.failures = target.failures + 1 if outcome.is_failure else 0
             reason = f"its page {target.probe.path.partition('?')[0]} {outcome}"  # a query may have a secret
             self._set_reason(name, target, reason if outcome.is_failure and is_lasting else "")
-        target.due = began + RETRY if target.failures else self._next_round
+        self._set_reach(name, target, Reach.OPEN if outcome else await self._client.reach(target.probe))
+        target.due = began + RETRY if target.failures or target.misses else self._next_round
         self._rescheduled.set()
 
     async def _head(self, target: _Target) -> Outcome | None:
@@ -144,8 +155,21 @@ class Prober:
             target.reason = reason
             self._changed(name)
 
-    def _read_outages(self) -> set[str]:
+    def _set_reach(self, name: str, target: _Target, reach: Reach) -> None:
+        target.misses = target.misses + 1 if reach in (Reach.SILENT, Reach.REFUSED) else 0
+        if 0 < target.misses < FAILURES:
+            reach = Reach.UNTESTED
+        if reach is not target.reach:
+            target.reach = reach
+            self._changed(name)
+
+    def _take_over_outages(self) -> None:
+        """These outages continue at the first failure."""
+        self._inherited = self._read_outages(WORKLOAD_HEALTH)
+        self._inherited_misses = self._inherited | self._read_outages(HEALTH)
+
+    def _read_outages(self, topic: str) -> set[str]:
         """Return the hosts that any master names as down, even an offline one."""
         masters = self._host.cluster.masters if self._host.cluster else ()
-        entries = (entry for peer, entry in self._host.cluster_entries(WORKLOAD_HEALTH).items() if peer in masters)
+        entries = (entry for peer, entry in self._host.cluster_entries(topic).items() if peer in masters)
         return {each.host for entry in entries for each in outages_in(entry) if each.state == "down"}

@@ -8,9 +8,10 @@ from __future__ import annotations
 import asyncio
 import re
 import ssl
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from functools import cached_property
 from http import HTTPStatus
 from ipaddress import ip_address
@@ -59,6 +60,16 @@ class Probe:
     path: str = "/"
     addresses: tuple[str, ...] = ()
     node_ports: tuple[tuple[int, int], ...] = ()  # (port, node port)
+    has_service: bool = False  # of the ingress controller
+
+
+class Reach(Enum):
+    """Whether the ingress controller accepts connections."""
+
+    UNTESTED = auto()  # or the status of the Ingress lists no node, so a failure proves nothing
+    OPEN = auto()
+    SILENT = auto()
+    REFUSED = auto()
 
 
 class Outcome(NamedTuple):
@@ -82,7 +93,7 @@ class Outcome(NamedTuple):
         return f"answers with the status {self.status}"
 
 
-def probe_of(state: HostState, report: Report, controllers: Iterable[Service]) -> Probe | None:
+def probe_of(state: HostState, report: Report, controllers: Collection[Service]) -> Probe | None:
     """Return the probe of a host, or None if it has opted out, or if Kubernetes knows that it cannot answer."""
     host = state.host.replace("*", AGENT)
     if is_opt_out(state.probe) or report.state not in ANSWERING or not _HOST.fullmatch(host):
@@ -96,6 +107,7 @@ def probe_of(state: HostState, report: Report, controllers: Iterable[Service]) -
         path=quote(path or "/", safe="/?@!$&'()*+,;=:%", errors="replace"),
         addresses=state.addresses,
         node_ports=tuple((each.number, each.node_port) for each in ports if each.node_port),
+        has_service=bool(controllers),
     )
 
 
@@ -158,6 +170,22 @@ class ProbeClient:
                 idle.append((reader, writer))
             return status == last.status
         return False
+
+    async def reach(self, probe: Probe) -> Reach:
+        """Tell a controller that hangs up on requests from one that accepts no connection."""
+        places = [each for scheme in PORTS for each in destinations(probe, scheme, self.nodes)]
+        refusals = 0
+        for destination in places:
+            try:
+                _, writer = await self._connect(destination, "http", "")
+            except OSError as error:
+                refusals += isinstance(error, ConnectionRefusedError)
+            else:
+                writer.transport.abort()
+                return Reach.OPEN
+        if not any(address in probe.addresses for address, _ in places):
+            return Reach.UNTESTED
+        return Reach.REFUSED if refusals == len(places) else Reach.SILENT
 
     def close(self) -> None:
         """Close the shared connections that are not in use."""

@@ -1,6 +1,7 @@
-"""Finds the workloads that have no ready pod, and the CronJobs whose last Job has failed. No I/O.
+"""Finds the workloads that have no ready pod, and the CronJobs and HelmCharts whose Jobs fail. No I/O.
 
-Source: kubernetes.io, reference/kubernetes-api/workload-resources.
+Source: kubernetes.io, reference/kubernetes-api/workload-resources; k3s-io/helm-controller,
+pkg/controllers/chart/chart.go.
 """
 
 from __future__ import annotations
@@ -19,6 +20,11 @@ from kairos_sdk.kubernetes.workloads import Workload, pod_as_workload, read_work
 
 PROGRESS_TIME = 600.0
 """Seconds for which a workload may start without an error. It is the default progress deadline of a Deployment."""
+
+CHART_RESTARTS = 4
+"""Restarts of Helm that make a problem. They take over a minute. A few are usual while a chart waits for another."""
+
+_CHART_LABEL = "helmcharts.helm.cattle.io/chart"
 
 _JUDGED_ELSEWHERE = ("ReplicaSet", "StatefulSet", "DaemonSet", "Job", "Node")
 """The owners whose pods are no workloads of their own. A Node owns the static pods of the control plane."""
@@ -49,6 +55,19 @@ class CronJob(NamedTuple):
     unix_succeeded: float
     is_running: bool
     deletes_failed_jobs: bool
+
+
+class ChartJob(NamedTuple):
+    """A Job that installs, upgrades or deletes a HelmChart, and has not succeeded. `failure` is "" while it retries."""
+
+    workload: Workload
+    selector: Mapping[str, str]
+    unix_created: float
+    failure: str
+
+
+Watched = Unready | CronJob | ChartJob
+"""The record of a workload that needs a verdict."""
 
 
 class FinishedJob(NamedTuple):
@@ -101,9 +120,7 @@ def read_job(item: Object) -> FinishedJob | None:
     """Return the record of a CronJob's finished Job. Failed pods do not count, because a retry may succeed."""
     metadata = item["metadata"]
     owners = [each["uid"] for each in metadata.get("ownerReferences") or () if each["kind"] == "CronJob"]
-    conditions = {
-        each["type"]: each for each in item.get("status", {}).get("conditions") or () if each["status"] == "True"
-    }
+    conditions = _true_conditions(item)
     end = conditions.get("Failed") or conditions.get("Complete")
     if not owners or not end:
         return None
@@ -115,6 +132,25 @@ def read_job(item: Object) -> FinishedJob | None:
         owner=owners[0],
         failure=(words_of(end) or "Failed") if "Failed" in conditions else "",
     )
+
+
+def read_chart_job(item: Object) -> ChartJob | None:
+    """Return the record of a HelmChart's Job, unless it has succeeded."""
+    metadata = item["metadata"]
+    chart = (metadata.get("labels") or {}).get(_CHART_LABEL)
+    conditions = _true_conditions(item)
+    if not chart or "Complete" in conditions:
+        return None
+    return ChartJob(
+        workload=read_workload("Job", item),
+        selector={_CHART_LABEL: chart},
+        unix_created=_unix_time(metadata.get("creationTimestamp")),
+        failure=(words_of(conditions["Failed"]) or "Failed") if "Failed" in conditions else "",
+    )
+
+
+def _true_conditions(item: Object) -> dict[str, Object]:
+    return {each["type"]: each for each in item.get("status", {}).get("conditions") or () if each["status"] == "True"}
 
 
 def _unix_time(text: str | None) -> float:
@@ -138,6 +174,23 @@ def judge_cron_job(cron_job: CronJob, jobs: Sequence[FinishedJob], it: Facts) ->
     if cron_job.is_running:  # this neither begins an outage nor ends one
         return Verdict(state=State.STARTING)
     return _failed(it, "its last Job did not succeed, and was deleted", it.command("describe", "cronjob", it.name))
+
+
+def judge_chart_job(job: ChartJob, it: Facts) -> Verdict:
+    """Return "down" while Helm keeps failing. By default, its Job retries a thousand times before it fails."""
+    logs = Command(f"kubectl logs -n {it.namespace} job/{it.name}")
+    remedy = Remedy("correct the HelmChart or its HelmChartConfig. For Helm's error, see: ", logs)
+    if job.failure:
+        return Verdict(state=State.DOWN, reason=job.failure, remedy=remedy)
+    pods = [pod for pod in it.pods if pod.is_active]
+    for pod in pods:
+        if pod.trouble and pod.restarts >= CHART_RESTARTS:
+            return Verdict(state=State.DOWN, reason=f"pod {pod.name}: {pod.trouble.message}", remedy=remedy)
+    expiry = job.unix_created + PROGRESS_TIME
+    if it.unix_now < expiry:
+        return Verdict(state=State.STARTING, unix_expiry=expiry)
+    # While Helm runs, its pod is ready. That neither begins an outage nor ends one.
+    return judge_workload(replace(it, pods=pods)) if pods else Verdict(state=State.STARTING)
 
 
 def _failed(it: Facts, reason: str, command: str) -> Verdict:

@@ -6,11 +6,14 @@ from dataclasses import replace
 
 import pytest
 from kairos_apps import backends, monitor, outages
+from kairos_apps.host_reports import judge_controller, with_reach
 from kairos_apps.job import AppsJob, AppsService
 from kairos_apps.listing import HEALTH, WORKLOAD_HEALTH
+from kairos_apps.probes import Reach
+from kairos_apps.report import State
 from kairos_apps.report_requests import read_reports
 
-from kairos_core import ClusterInfo, Member, PeerId, Severity
+from kairos_core import ClusterInfo, EngineState, Member, PeerId, Severity
 from kairos_core.cluster.removal.node_sync import Record
 from kairos_core.interfaces.job import Activity, ActivityState, Job
 from kairos_core.kubernetes.connections import keep_connections
@@ -27,6 +30,7 @@ from tests.kubernetes.application_objects import (
     broken,
     endpoints,
     ingress,
+    ingress_controller,
     service,
     unready_pod,
     working,
@@ -75,6 +79,7 @@ async def cluster(tmp_path, monkeypatch):
         host.jobs["apps"] = AppsJob()
         cluster.add_node("node-1")
         cluster.add_node("node-2")
+        await cluster.add(*ingress_controller())
         async with keep_connections(), running(host.jobs["apps"], host):
             yield cluster
 
@@ -267,6 +272,7 @@ async def test_a_ready_pod_on_a_dead_node_does_not_count(cluster):
 
 @pytest.mark.parametrize("status", [ADDRESS, {}])
 async def test_no_application_works_while_the_ingress_controller_has_no_ready_pod(cluster, status):
+    await cluster.delete("Service", "controller")
     labels = {"app.kubernetes.io/name": "traefik"}
     controller = unready_pod("traefik", PULL_ERROR)
     controller["metadata"]["labels"] |= labels
@@ -275,6 +281,32 @@ async def test_no_application_works_while_the_ingress_controller_has_no_ready_po
     assert report.remedy == "kubectl describe pod -n default traefik-abc-x"
     await cluster.add(endpoints("traefik", "node-1"))
     await until_state(cluster.host, "shop", "ready")
+
+
+async def test_no_application_is_ready_once_the_ingress_controller_is_gone(cluster):
+    await cluster.add(*working("shop"), *broken("blog", PULL_ERROR))
+    await until_state(cluster.host, "shop", "ready")
+    await cluster.delete("Service", "controller")
+    await until_state(cluster.host, "shop", "unknown", "no ingress controller has a Service")
+    assert "controller" not in (await until_state(cluster.host, "blog", "down", "ErrImagePull")).reason
+
+
+@pytest.mark.parametrize(
+    ("services", "reach", "state"),
+    [
+        ([], Reach.UNTESTED, "unknown"),
+        ([], Reach.OPEN, "ready"),
+        ([], Reach.SILENT, "unknown"),
+        ([], Reach.REFUSED, "down"),
+        ([State.READY], Reach.UNTESTED, "ready"),
+        ([State.READY], Reach.SILENT, "unknown"),
+        ([State.READY], Reach.REFUSED, "unknown"),
+        ([State.UNKNOWN, State.DOWN], Reach.OPEN, "unknown"),
+    ],
+)
+def test_an_ingress_controller_is_ready_only_with_evidence(services, reach, state):
+    controller = judge_controller([backends.Verdict(state=each) for each in services])
+    assert with_reach(controller, reach).state == state
 
 
 async def test_a_broken_load_balancer_with_another_address_is_not_the_controller(cluster):
@@ -313,6 +345,8 @@ async def test_a_master_that_cannot_list_the_pods_claims_nothing(cluster, monkey
     await cluster.add(*working("shop"))
     await until_state(cluster.host, "shop", "unknown", "it cannot list the objects of the kind Pod")
     await until(lambda: not cluster.host.published(HEALTH))
+    cluster.host.engine_state = EngineState.READY
+    assert "applications-unchecked" in [each.code for each in cluster.host.jobs["apps"].examine()]
     cluster.broken.clear()
     await until_state(cluster.host, "shop", "ready")
 

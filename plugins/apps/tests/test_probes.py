@@ -12,13 +12,14 @@ from kairos_apps import prober, probes
 from kairos_apps.backends import Port, Service
 from kairos_apps.listing import WORKLOAD_HEALTH
 from kairos_apps.prober import Prober
-from kairos_apps.probes import NO_ANSWER, Outcome, Probe, ProbeClient, destinations, node_addresses, probe_of
+from kairos_apps.probes import NO_ANSWER, Outcome, Probe, ProbeClient, Reach, destinations, node_addresses, probe_of
 from kairos_apps.report import PathReport, Report, State
 from kairos_apps.states import HostState
 
 from kairos_core import ClusterInfo, Member, PeerId, Role, SecretStr
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.k3s.authority import issue, new_authority
+from kairos_testing.ports import free_port
 from tests.kubernetes.fake_cluster import until
 
 SHOP = HostState(host="shop.example.org", kind="Ingress", namespace="default", name="shop")
@@ -139,6 +140,18 @@ async def test_silence_is_a_failure_but_a_refusal_has_no_result(controller, monk
     assert (await request(controller)).is_failure
 
 
+async def test_a_controller_that_hangs_up_is_there_and_a_closed_port_counts_only_on_a_listed_node(
+    controller, monkeypatch
+):
+    client = ProbeClient()
+    client.nodes = ["127.0.0.1"]
+    controller.statuses = {"http": None, "https": None}
+    assert await client.reach(controller.probe) is Reach.OPEN
+    monkeypatch.setattr(probes, "PORTS", {"http": free_port(), "https": free_port()})
+    assert await client.reach(Probe(host=SHOP.host, addresses=("127.0.0.1",))) is Reach.REFUSED
+    assert await client.reach(Probe(host=SHOP.host)) is Reach.UNTESTED
+
+
 async def test_working_hosts_share_one_connection_that_names_no_server(controller):
     controller.shared_status = 200
     with closing(ProbeClient()) as client:
@@ -164,7 +177,13 @@ async def master(tmp_path, monkeypatch, controller):
     host.kubeconfig = SecretStr("ready")
     host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({FIRST.peer, host.me.peer}))
     host.news = []
-    host.prober = Prober(host, lambda name: host.news.append((len(controller.requests), host.prober.failure_of(name))))
+
+    def note_failure(name):
+        failure = host.prober.failure_of(name)
+        if failure != (host.news[-1][1] if host.news else ""):
+            host.news.append((len(controller.requests), failure))
+
+    host.prober = Prober(host, note_failure)
     task = asyncio.create_task(host.prober.run())
     yield host
     host.prober.want(SHOP.host, None)

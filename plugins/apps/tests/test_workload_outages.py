@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from kairos_apps import monitor, observations, outages
+from kairos_apps import monitor, observations, outages, workloads
 from kairos_apps.job import AppsJob
 
 from kairos_core import ClusterInfo
@@ -161,3 +161,38 @@ async def test_a_cron_job_is_reported_even_if_it_leaves_no_failed_job(cluster):
     deleted, pull = await until_notified(cluster, "CronJob default/deleted", "CronJob default/pull")
     assert "was deleted" in deleted.message
     assert "ErrImagePull" in pull.message
+
+
+def chart_job(*conditions):
+    labels = {"helmcharts.helm.cattle.io/chart": "traefik"}
+    metadata = {"namespace": "default", "name": "helm-install-traefik", "labels": labels}
+    status = {"conditions": [{"type": each, "status": "True"} for each in conditions]}
+    spec = {"template": template("helm")}
+    return {"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata, "spec": spec, "status": status}
+
+
+def helm_pod(state, restarts):
+    item = unready_pod("helm", state, restartCount=restarts)
+    item["metadata"] |= {"labels": chart_job()["metadata"]["labels"], "ownerReferences": []}
+    item["spec"]["restartPolicy"] = "OnFailure"
+    return item
+
+
+async def test_a_helm_chart_is_a_problem_from_its_fifth_failure_until_it_succeeds(cluster):
+    await cluster.add(chart_job(), helm_pod(CRASH, 2), *broken("other", CRASH)[2:])
+    await until_notified(cluster, "Deployment default/other")
+    await cluster.delete("Pod", "helm-abc-x")
+    await cluster.add(helm_pod(CRASH, 4))
+    _, finding = await until_notified(cluster, "Deployment default/other", "Job default/helm-install-traefik")
+    assert (finding.verdict, finding.code) == ("wrong", "helm-chart-failed")
+    assert finding.commands == ("kubectl logs -n default job/helm-install-traefik",)
+    await cluster.delete("batch/v1/Job", "helm-install-traefik")
+    await cluster.add(chart_job("Complete"))
+    await until_notified(cluster, "Deployment default/other")
+
+
+@pytest.mark.parametrize("items", [[chart_job("Failed")], [chart_job(), helm_pod(PULL_ERROR, 0)]])
+async def test_a_helm_chart_whose_job_has_given_up_or_cannot_start_is_a_problem(cluster, monkeypatch, items):
+    monkeypatch.setattr(workloads, "PROGRESS_TIME", 1.0)
+    await cluster.add(*items)
+    await until_notified(cluster, "Job default/helm-install-traefik")
