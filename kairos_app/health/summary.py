@@ -254,7 +254,7 @@ def _effect_of_silence(it: Situation) -> str:
 def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
     silent = it.silent
     if it.is_in_maintenance(silent):
-        return _WAIT_FOR_RESTART
+        return Remedy(_WAIT_FOR_RESTART, _if_gone(it))
     for peer in sorted(silent)[:FEW_SILENT]:
         if advice := it.replacement_advice(peer):
             return advice
@@ -269,10 +269,9 @@ def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
 
 
 def _if_gone(it: Situation) -> str:
-    """Return advice on how to remove the one unresponsive worker, or "" in any other case."""
+    """Return advice on how to remove the one unresponsive machine, if it is no master and the cluster has one. Else ""."""
     peer, *others = it.silent
-    is_expired_worker = peer in it.expired and peer not in it.masters
-    if others or not (is_expired_worker or it.view.reports.get(peer, Report()).role == Role.WORKER):
+    if others or peer in it.masters or not it.masters:
         return ""
     return remove_if_lost(it.unique_name_of(peer))
 

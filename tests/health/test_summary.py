@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
+
 from kairos_app.health.summary import LOOK_AT_CABLE, judge, judge_from_bridge, left_out, machine_states
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
@@ -113,6 +115,14 @@ def test_a_new_namesake_of_a_dead_worker_is_advised_as_its_replacement() -> None
     nodes = {**NODES, D: NodeEntry(D, "e", node=f"e-{D.short.lower()}"), E: NodeEntry(E, "e", node="e")}
     remedy = seen(A, B, C, D, nodes=nodes).remedy
     assert remedy.endswith(f"ends in {D.short}: kairos node replace {E.short} --with {D.short}")
+
+
+@pytest.mark.parametrize("role", ["worker", "none", "master/ha", ""])
+@pytest.mark.parametrize("is_restarting", [False, True])
+def test_a_machine_that_is_lost_in_any_step_of_a_change_can_be_removed(role: str, is_restarting: bool) -> None:
+    nodes = {**NODES, E: replace(NODES[E], maintenance="planned" if is_restarting else "")}
+    summary = seen(A, B, C, D, nodes=nodes, reports={**READY, E: Report(role=role)})
+    assert summary.commands == ("kairos node remove e",)
 
 
 def test_the_advice_to_remove_a_dead_worker_uses_its_name_only_if_that_is_safe_and_unique() -> None:
