@@ -18,6 +18,8 @@ class Loss:
     peer: str
     will_save: bool = False
     """False if no call of `save` follows. The machine may then be offline, or stolen."""
+    will_restore: bool = False
+    """True if a call of `recover` follows, with `Recovery.yes`."""
     timeout: float = 0
     """The seconds that `save` may take."""
     successor: str = ""

@@ -40,7 +40,8 @@ async def delete_a_claim_and_remove_a_machine(lab):
     owner.machine.path(f"{DATA}/wiki/file").write_text("the last page")
     said = await cluster.kairos("node", "remove", owner.name, "--yes")
     assert f"The removal of {owner.name} will:" in said
-    assert "Its volumes are backed up first: default/shop, default/wiki" in said
+    for name in ("shop", "wiki"):
+        assert f"The volume default/{name} is backed up first. The volume goes back to that backup" in said
     files = [each.machine.path(f"{DATA}/wiki/file") for each in (master, other)]
     assert [each.read_text() for each in files if each.exists()] == ["the last page"]
 

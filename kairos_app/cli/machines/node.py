@@ -93,7 +93,11 @@ def remove(  # noqa: PLR0913 - one parameter for each option
         signer = None if removal["is_me"] else Signer.find(client, "remove a machine")
         if signer and not dry_run:
             signer.require_contact()
-        loss = Loss(api=api, peer=removal["peer"], will_save=removal["alive"] and not force, timeout=wait, name=name)
+        will_save = removal["alive"] and not force
+        will_restore = yes and not no_wait and not removal["is_me"]
+        loss = Loss(
+            api=api, peer=removal["peer"], will_save=will_save, will_restore=will_restore, timeout=wait, name=name
+        )
         with text_beside_json(as_json):
             click.echo("\n".join(map(printable, (*_plan(removal), *_losses(client, removal, loss), *drain.plan()))))
             plan_loss(loss)
@@ -146,7 +150,10 @@ def _plan(removal: Removal) -> Iterator[str]:
 def _losses(client: ApiClient, removal: Removal, loss: Loss) -> Iterator[str]:
     """Yield the plan's lines about what goes with a machine."""
     yield from belongings(removal)
-    yield from _volumes(client, removal["node"], "leave its local volumes behind", is_online=removal["alive"])
+    effect = "leave its local volumes behind"
+    yield from volume_lines(
+        client, removal["node"], effect, is_online=removal["alive"], offers_restore=True, will_restore=loss.will_restore
+    )
     if not removal["alive"]:
         yield from _keys_on_disk(loss)
 
@@ -155,11 +162,6 @@ def _keys_on_disk(loss: Loss) -> Iterator[str]:
     """Yield the plan's line about an offline machine, which cannot erase its own keys."""
     if reason := key_holder_reason(loss):
         yield f"It {reason}, so its disk may have the cluster's keys. Erase that disk before you give it away."
-
-
-def _volumes(client: ApiClient, node_name: str, effect: str, *, is_online: bool) -> Iterator[str]:
-    """Yield the plan's lines about the local volumes of a Node, which this command offers to restore."""
-    return volume_lines(client, node_name, effect, is_online=is_online, offers_restore=True)
 
 
 def _request(client: ApiClient, signer: Signer | None, removal: Removal) -> None:
@@ -236,9 +238,15 @@ def replace(  # noqa: PLR0913 - one parameter for each option
         signer = Signer.find(client, "replace a machine")
         if plan["takes_master_role"]:
             check_new_master(api, plan["successor"], plan["successor_name"])
-        loss = Loss(api=api, peer=plan["peer"], successor=plan["successor"], is_in_place=plan["is_in_place"])
+        loss = Loss(
+            api=api,
+            peer=plan["peer"],
+            successor=plan["successor"],
+            is_in_place=plan["is_in_place"],
+            will_restore=yes and not no_wait,
+        )
         with text_beside_json(as_json):
-            lines = _replacement_plan(client, plan, will_restore=yes and not no_wait)
+            lines = _replacement_plan(client, plan, will_restore=loss.will_restore)
             click.echo("\n".join(map(printable, (*lines, *_keys_on_disk(loss), *drain.plan()))))
             plan_loss(loss)
         warn_of_activities(client, [plan["peer"], plan["successor"]])
@@ -303,7 +311,14 @@ def _replacement_plan(client: ApiClient, plan: Removal, *, will_restore: bool) -
     else:
         if own:
             yield f"  - have its own Node {own} drained and deleted, and erase its Kubernetes data"
-            yield from _volumes(client, own, "leave its own local volumes behind", is_online=True)
+            yield from volume_lines(
+                client,
+                own,
+                "leave its own local volumes behind",
+                is_online=True,
+                offers_restore=True,
+                will_restore=will_restore,
+            )
         if request["node"]:
             yield f"  - join as the Node {request['node']}, with that Node's labels and taints"
             effect = "lack the data of that Node's local volumes"

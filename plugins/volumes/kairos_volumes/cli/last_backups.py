@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import click
 
-from kairos_app.api.retries import without_retries
-from kairos_app.cli.output import print_line, printable
+from kairos_app.cli.output import printable
 from kairos_core import KairosError
 from kairos_core.interfaces.loss import Loss
 from kairos_volumes.catalog.backups import Document
@@ -14,25 +13,17 @@ from kairos_volumes.cli.choices import owner_of
 from kairos_volumes.cli.client import VolumeClient
 
 
-def describe_last_backups(loss: Loss) -> None:
-    """Print which volumes `take_last_backups` backs up."""
-    with without_retries():
-        volumes = _volumes_on(VolumeClient(loss.api), loss.peer) if loss.will_save else []
-    if volumes:
-        print_line(f"Its volumes are backed up first: {', '.join(each['claim'] for each in volumes)}")
-
-
 def take_last_backups(loss: Loss) -> None:
     """Back up the machine's volumes. A failure is only a warning: a failing disk may be the reason for the removal."""
     client = VolumeClient(loss.api)
     try:
-        take_backups(client, _volumes_on(client, loss.peer), loss.timeout)
+        take_backups(client, volumes_to_back_up(client, loss.peer), loss.timeout)
     except KairosError as error:
         warning = f"Warning: the removal goes on without a new backup. The files stay on the machine's disk. {error}"
         click.echo(printable(warning), err=True)
 
 
-def _volumes_on(client: VolumeClient, peer: str) -> list[Document]:
+def volumes_to_back_up(client: VolumeClient, peer: str) -> list[Document]:
     """Return the machine's volumes that have regular backups, if this command can order one."""
     try:
         listing = client.listing(is_fresh=False)
