@@ -111,8 +111,7 @@ async def survey_cluster(client: KubernetesClient, lan: LanAddresses) -> Survey:
     if reason := await _why_no_claim(client):
         skipped[Check.STORAGE] = reason
     tested = await choose_ingress_class(client)
-    # Traefik also serves an Ingress without a class.
-    if not tested and not await client.get("Service", SYSTEM, "traefik"):
+    if not tested and not await _should_serve_ingresses(client):
         skipped[Check.INGRESS] = "the cluster has no IngressClass"
     ingress_class = tested["metadata"]["name"] if tested else None
     return Survey(nodes=dict(sorted(nodes.items())), skipped=skipped, ingress_class=ingress_class, lan=lan)
@@ -121,6 +120,14 @@ async def survey_cluster(client: KubernetesClient, lan: LanAddresses) -> Survey:
 async def choose_ingress_class(client: KubernetesClient) -> Object | None:
     """Return the default IngressClass, or else the first. Raises EngineError."""
     return max(await client.list("networking.k8s.io/v1/IngressClass"), key=_is_default, default=None)
+
+
+async def _should_serve_ingresses(client: KubernetesClient) -> bool:
+    """Traefik also serves an Ingress without a class. An Ingress keeps its addresses when its controller is gone."""
+    if await client.get("Service", SYSTEM, "traefik"):
+        return True
+    ingresses = await client.list("networking.k8s.io/v1/Ingress")
+    return any(each.get("status", {}).get("loadBalancer", {}).get("ingress") for each in ingresses)
 
 
 async def _should_have_dns(client: KubernetesClient) -> bool:

@@ -119,3 +119,9 @@ async def test_a_test_waits_for_traefik_and_then_checks_the_ingress(monkeypatch)
     report = await waiting
     assert report["passed"]
     assert "ingress" not in report["skipped"]
+
+
+@pytest.mark.parametrize(("addresses", "is_skipped"), [([], True), ([{"ip": "10.1.0.1"}], False)])
+async def test_the_ingress_is_tested_if_a_controller_that_is_gone_has_served_one(addresses, is_skipped):
+    cluster = Cluster(item("Ingress", "shop", status={"loadBalancer": {"ingress": addresses}}))
+    assert (Check.INGRESS in (await survey_cluster(cluster, {})).skipped) is is_skipped
