@@ -1,6 +1,7 @@
 """A restore gives the cluster its masters back. Real agents, in virtual time."""
 
 import asyncio
+import json
 import shlex
 import signal
 
@@ -28,8 +29,8 @@ async def masters(cluster):
 
 
 async def advice(cluster):
-    findings = (await cluster.laptop.status())["findings"]
-    return [command for each in findings if each["code"] == "restore-unfinished" for command in each["commands"]]
+    findings = json.loads((await cluster.laptop.machine.run("kairos", "doctor", "--json", check=False)).stdout)
+    return {command for each in findings if each["code"] == "restore-unfinished" for command in each["commands"]}
 
 
 async def interrupt(cluster, backup):
