@@ -11,9 +11,10 @@ import shutil
 import sqlite3
 import time
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
+from kairos_core.system.files import sync_to_disk
 from kairos_sdk.datastore.stored_objects import MASTER_LEASES, SYSTEM_NAMESPACE, restored_revision, uid_of
 
 BUSY_TIMEOUT = 30.0
@@ -21,10 +22,15 @@ BUSY_TIMEOUT = 30.0
 
 
 def copy(database: Path, target: Path) -> None:
-    """Take a snapshot without blocking writers. A plain file copy would miss the data in the write-ahead log."""
+    """Take a snapshot without blocking writers. A plain file copy would miss the data in the write-ahead log.
+
+    kine does not flush that log after each write. This does, so that a power cut loses nothing that a backup has.
+    """
     with _open(database, "mode=ro") as connection:
         connection.execute("SELECT MAX(id) FROM kine").fetchall()  # VACUUM alone does not notice a truncated file
         connection.execute("VACUUM INTO ?", (str(target),))
+    with suppress(FileNotFoundError):
+        sync_to_disk(database.with_name(f"{database.name}-wal"))
 
 
 def cluster_uid(snapshot: Path) -> str:

@@ -292,6 +292,7 @@ def _document(listed: Listed) -> Document:
         "sha256": record.blob.digest,
         "snapshot": record.snapshot.to_json(),
         "is_manual": record.is_manual,
+        "before_break": record.data_break.id if record.data_break else "",
         "copies": [{"peer": str(peer), "name": name} for peer, name in zip(listed.copies, listed.names, strict=True)],
         "record": record.to_json(),
     }

@@ -46,6 +46,7 @@ class _Supply(Protocol):
 
 class _Transfers(Protocol):
     async def backups(self, claim: str) -> list[dict[str, Any]]: ...
+    async def search(self, claim: str) -> dict[str, Any]: ...
 
 
 class SharedParts(ABC):

@@ -119,7 +119,7 @@ async def test_a_backup_is_due_when_the_clock_has_leapt_unless_it_is_wrong(site,
         for _ in range(3):
             while await looks.get() == began:
                 pass
-        assert [request for _, request in site.requests] == ["volumes"]
+        assert [request for _, request in site.requests if request != "backups"] == ["volumes"]
         node.clock_offset = 0
         await site.is_reading.wait()
 

@@ -90,7 +90,15 @@ class Api:
         leader = min(servers, default=self._name)
         if self.store.kind != "etcd" or leader == self._name:
             return None
-        return Access(servers[leader], self.store.certificate(""), "member", self.store.server_authority())
+        return self._connect(servers[leader])
+
+    def connect_to_followers(self) -> list[Access]:
+        """Return a client for each other server of etcd that answers."""
+        servers = self._answering() if self.store.kind == "etcd" else {}
+        return [self._connect(url) for name, url in servers.items() if name != self._name]
+
+    def _connect(self, url: str) -> Access:
+        return Access(url, self.store.certificate(""), "member", self.store.server_authority())
 
     def _answering(self) -> dict[str, str]:
         """Return the URLs of this server and of those that it has heard from lately, by name."""

@@ -1,13 +1,15 @@
 """Orders the writes of Kubernetes objects as etcd does: one server, the leader, decides each of them.
 
 The leader is the first by name of the servers that answer. Unlike etcd, it acknowledges a write before the other
-servers have copied it. If it fails in between, the next leader can accept a conflicting write.
+servers have copied it. If it fails in between, the next leader can accept a conflicting write. Only for a ConfigMap
+does it wait: the loss of such a write would look like a disk that has gone back in time.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from http import HTTPStatus
 from typing import Any
 
@@ -22,7 +24,11 @@ def write(api: Api, method: str, target: str, body: Mapping[str, Any]) -> Any:
         raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: no leader")
     leader = api.connect_to_leader()
     if leader is None:
-        return objects.answer(api.store, method, target, body)
+        answer = objects.answer(api.store, method, target, body)
+        for follower in api.connect_to_followers() if "/configmaps" in target else ():
+            with suppress(JoinRefusal, Unreachable):  # it copies the write when it is back
+                follower.ask("POST", "/v1-k3s/state", api.store.copy())
+        return answer
     try:
         result = json.loads(leader.ask("POST", "/v1-k3s/write", {"method": method, "target": target, "body": body}))
     except (JoinRefusal, Unreachable):

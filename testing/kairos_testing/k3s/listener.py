@@ -203,6 +203,9 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         is_joining = path == "member" and self.command == "POST"
         if is_joining:
             self.api.add_member(str(body.get("name")), str(body.get("url")))
+        if path == "state" and self.command == "POST":
+            self.api.store.merge(body)
+            return ""
         if is_joining or path in ("server-bootstrap", "state"):
             return json.dumps(self.api.store.copy())
         if path == "write" and self.command == "POST":

@@ -183,6 +183,7 @@ class Backups:
         machines = self.inventory.machines()
         holders = list(filter(seen.is_reachable, seen.holders(newest))) if newest else []
         master = newest.master if newest else None
+        is_current = newest and seen.cluster and newest.generation == seen.cluster.generation  # a restore ends a break
         # After a day offline, a machine has no inventory, but the cluster still expects it.
         reports = self.host.cluster_entries("master-reports")
         has_expired = any(reports.get(peer, {}).get("expired") for peer in entries)
@@ -195,6 +196,7 @@ class Backups:
         return Health(
             now=time.time(),
             newest=newest,
+            data_break=newest.data_break if newest and is_current else None,
             copies=sorted(name(peer) for peer in holders if peer != master),
             error=next(errors, ""),
             copy_error=clean(entries.get(master, {}).get("copy_error"), 400) if master else "",

@@ -81,7 +81,7 @@ class Catalogue:
     def make_room(self, record: Record) -> None:
         """Delete older backups to free disk space for a new one. The newest local backup stays. Raises OperationError.
 
-        Nothing is deleted unless the new backup then fits.
+        So does the last one before a break. Nothing is deleted unless the new backup then fits.
         """
         self._free(self._store.shortage(record.blob), [each for each in self.held()[1:] if each.rank < record.rank])
         self._store.require_room(record.blob)
@@ -113,6 +113,8 @@ class Catalogue:
     def _free(self, needed: int, spare: list[Record]) -> int:
         missing = needed
         victims = []
+        data_break = next((each.data_break for each in self.records()), None)
+        spare = [each for each in spare if data_break is None or each.id != data_break.id]
         for each in reversed(self._retained()):
             if missing > 0 and each in spare:
                 victims.append(each)

@@ -3,18 +3,20 @@
 Only the master that has signed a record can name further holders in it, so a former master's backups would only lose
 copies. This master fetches each one that its retention wants, and signs the record again as its own. Its `Copier` then
 treats the backup like any other, and holders of every version accept it.
+
+In the same way, a master whose disk has gone back in time gets its own later backups again.
 """
 
 from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 from kairos_core import KairosError
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.record import MAX_HOLDERS, Listed, Record
+from kairos_fleet.backup.record import MAX_HOLDERS, Break, Listed, Record
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +37,7 @@ class EarlierBackups:
         self._pause = 0.0
         self._retry_at: float | None = None
         self._taken: set[str] = set()  # one that was deleted to make room must not return
+        self._looked_at: object = None
 
     @property
     def is_pending(self) -> bool:
@@ -62,6 +65,23 @@ class EarlierBackups:
         self._checked = situation
         self._pause = min(max(2 * self._pause, FIRST_RETRY), LAST_RETRY) if has_failed else 0.0
         self._retry_at = time.monotonic() + self._pause if has_failed else None
+
+    async def take_back(self, listed: Sequence[Listed], data_break: Break | None) -> None:
+        """Fetch the backups that this master has signed and lost, if it would keep them. Each list is tried once."""
+        if (listed, data_break) == self._looked_at:
+            return
+        self._looked_at = listed, data_break
+        holdings = self._holdings
+        for each in listed:
+            record = each.record
+            is_lost = record.master == holdings.host.me.peer and not holdings.blobs.store.has(record.blob)
+            if not (is_lost and each.copies) or record.blob.digest in self._taken:
+                continue
+            if (data_break and data_break.id == record.id) or holdings.catalogue.has_place_for(record):
+                try:
+                    await self._take(each)
+                except KairosError as error:
+                    logger.warning("cannot fetch the backup %s, which this master has lost: %s", record.id, error)
 
     def _own_newest(self) -> Record | None:
         """Return the cluster's newest backup if this master has taken it, and if there are former masters."""

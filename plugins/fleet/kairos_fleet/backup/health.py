@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from kairos_core import Finding, Metric, Severity
 from kairos_core.model import Command, FindingKind, Remedy
-from kairos_fleet.backup.record import Record
+from kairos_fleet.backup.record import Break, Record
 from kairos_sdk.text import format_age
 
 CHECK = "backup"
@@ -18,6 +18,7 @@ GRACE = 120.0
 
 _BACKUP_FAILING = FindingKind("backup-failing", delay=600, notifies_as_note=True)
 _BACKUP_TOO_OLD = FindingKind("backup-too-old", delay=600)
+_DATA_BREAK = FindingKind("cluster-data-break")
 _WAIT_FOR_MASTER = Remedy("a master takes a new one as soon as it is ready. See: ", Command("kairos status --watch"))
 
 
@@ -31,6 +32,7 @@ class Health:
 
     now: float
     newest: Record | None = None
+    data_break: Break | None = None
     copies: Sequence[str] = ()
     error: str = ""
     copy_error: str = ""
@@ -92,6 +94,8 @@ class Health:
     def findings(self) -> Sequence[Finding]:
         """Return the warnings or, if there are none, the age of the newest backup."""
         warnings = tuple(self._warnings()) if self.is_enabled else ()
+        if self.data_break:
+            warnings = (_break_finding(self.data_break), *warnings)
         return warnings or tuple(Finding(CHECK, Severity.OK, text) for text in self.facts().values())
 
     def _warnings(self) -> Iterator[Finding]:
@@ -148,3 +152,19 @@ class Health:
     def _age(self, record: Record) -> str:
         is_future = record.time > self.now + GRACE
         return "in the future by this machine's clock" if is_future else format_age(self.now - record.time)
+
+
+def _break_finding(data_break: Break) -> Finding:
+    taken = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(data_break.time))
+    message = (
+        "the cluster has gone back to an earlier state, because a master's disk or database was rolled back or lost. "
+        f"The backup {data_break.id} of {taken} has objects that the cluster has lost"
+    )
+    source = f"DESTINATION --backup {data_break.id}" if data_break.is_outside else data_break.id
+    remedy = Remedy(
+        "to get them back, and lose the changes since, run `",
+        Command(f"kairos restore {source}"),
+        "`. If the present state is right: ",
+        Command("kairos backup create"),
+    )
+    return Finding(CHECK, Severity.WRONG, message, remedy, kind=_DATA_BREAK)

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from kairos_core import JobHost
 from kairos_fleet.backup.announcements import TOPIC, Announcements
 from kairos_fleet.backup.catalogue import Catalogue
 from kairos_fleet.backup.masters import KnownMasters
-from kairos_fleet.backup.record import Record
+from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.storage import Blobs
 from kairos_sdk.backup_keys import token_key
@@ -43,6 +43,8 @@ class Holdings:
         self.announcements.update()
         self.master_report: Mapping[str, object] = {}
         """The fields that this machine adds to its announcement while it is a master."""
+        self.outside: Mapping[str, Sequence[Break]] = {}
+        """The backups in the outside copy, by their `Record.listed_in`, if this machine has written to it."""
         self.definition = definition
         """The cluster's definition, which every backup contains."""
 

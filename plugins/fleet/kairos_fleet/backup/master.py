@@ -15,8 +15,9 @@ from kairos_core.crypto.seal import seal_for
 from kairos_fleet.backup import packing
 from kairos_fleet.backup.copying import Copier
 from kairos_fleet.backup.earlier import EarlierBackups
+from kairos_fleet.backup.history import HistoryKeeper
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.record import KEY_CONTEXT, Listed, Record, describe_omitted
+from kairos_fleet.backup.record import KEY_CONTEXT, MAX_ADOPTED_SERIAL, Listed, Record, describe_omitted
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
@@ -47,9 +48,6 @@ LAST_RETRY = 900.0
 TOLERATED_FAILURES = 2
 """Failures in a row that cause no warning yet."""
 
-MAX_ADOPTED_SERIAL = 1 << 40
-"""The highest serial of a former master that this master continues. A hostile one must not use up all serials."""
-
 LONGEST_BACKUP = 1800.0
 """Seconds after which a backup is abandoned, so that a hanging snapshot does not block all later ones."""
 
@@ -69,6 +67,7 @@ class MasterDuties:
         self._settings = settings
         self._copier = Copier(holdings, inventory)
         self._earlier = EarlierBackups(holdings, listing)
+        self._history = HistoryKeeper(holdings, listing)
         self._is_scheduled = settings.enable
         self._lock = asyncio.Lock()
         self._created = asyncio.Event()
@@ -119,6 +118,8 @@ class MasterDuties:
     async def _schedule(self) -> None:
         while self._is_scheduled:
             await self._watch_token()
+            async with self._lock:
+                await self._history.watch()
             if self._is_due():
                 try:
                     await self.create()
@@ -165,6 +166,7 @@ class MasterDuties:
             if self._earlier.is_due:
                 await self._earlier.take_over()
                 self._announce_fetching()
+            await self._earlier.take_back(self._history.listed, self._history.data_break)
             await asyncio.sleep(LOOK)
 
     def _announce_fetching(self) -> None:
@@ -246,6 +248,7 @@ class MasterDuties:
                 raise OperationError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         request = pending_request(self._host)
         token_digest = await datastore.token_digest()
+        position = await self._history.add(serial, is_manual=is_manual, is_final=final)
         snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
         targets = await holdings.definition.add_to(files)
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
@@ -264,6 +267,9 @@ class MasterDuties:
             targets=targets,
             omitted=describe_omitted(holdings.definition.omitted),
             is_manual=is_manual,
+            listed_in=position.listed_in,
+            data_break=position.data_break,
+            ended_break=position.ended_break,
             sealed_key=seal_for(recipient, key.encode(), KEY_CONTEXT, os.urandom(32)),
         ).sign(self._host.identity)
         holdings.catalogue.make_room(record)
@@ -292,8 +298,8 @@ class MasterDuties:
     def _next_serial(self, after: int) -> int:
         """Return the next backup's serial number. It also exceeds a request's number, which prevents a replay."""
         last = self._last_serial()
-        announced = self._holdings.announcements.newest.values()
-        adopted = (each for each in (after, *(record.serial for record in announced)) if each <= MAX_ADOPTED_SERIAL)
+        known = (*self._holdings.announcements.newest.values(), *(each.record for each in self._history.listed))
+        adopted = (each for each in (after, *(record.serial for record in known)) if each <= MAX_ADOPTED_SERIAL)
         return max(int(time.time()), last + 1, max(adopted, default=0) + 1)
 
     def _is_due(self) -> bool:
@@ -323,7 +329,8 @@ class MasterDuties:
         if newest is None or newest.generation != seen.cluster.generation or is_outranked or self._has_new_token:
             return True
         has_new_key = newest.master == me and newest.recipient != backup_recipient(self._host)
-        if is_requested or has_new_key:
+        has_new_break = self._history.data_break not in (None, newest.data_break)  # the status reads it from a record
+        if is_requested or has_new_key or has_new_break:
             return True
         if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from functools import lru_cache
 from itertools import accumulate
 from typing import Any
@@ -31,10 +31,44 @@ MAX_HOLDERS = 8
 MAX_OMITTED = 400
 """Characters of the text that names the files that a backup lacks. It must fit into the record."""
 
+MAX_ADOPTED_SERIAL = 1 << 40
+"""The highest serial of a former master that another continues. A hostile one must not use up all serials."""
+
 KEY_CONTEXT = b"kairos backup key 1"
 """The context with which a record's `sealed_key` is sealed."""
 
 _RECORD_CONTEXT = b"kairos backup record 1"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Break:
+    """Names the last backup before the cluster's objects went back in time. It has changes that the cluster has lost.
+
+    `is_outside` is True if it was found only in the copy outside the cluster.
+    """
+
+    id: str
+    serial: int
+    time: int
+    is_outside: bool = False
+
+    @staticmethod
+    def after(record: Record) -> Break:
+        """Return the break that follows a backup."""
+        return Break(id=record.id, serial=record.serial, time=record.time)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the fields in JSON types."""
+        return asdict(self)
+
+    @staticmethod
+    def from_json(value: object) -> Break:
+        """Parse the result of `to_json`. Raises ValueError."""
+        match value:
+            case {"id": str(name), "serial": int(serial), "time": int(time), "is_outside": bool(is_outside)}:
+                if re.fullmatch("[0-9a-f]{8}", name) and 0 <= time <= 1 << 35:
+                    return Break(id=name, serial=serial, time=time, is_outside=is_outside)
+        raise ValueError("invalid break")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +81,9 @@ class Record:
     `targets` are those of the cluster's definition, or None if the stored record has none.
     `omitted` names what the masters' settings need and the backup lacks.
     `is_manual` is True if the user has asked for the backup.
+
+    `listed_in` names the list in the cluster that has this backup, if any; see `history`. Each backup after a break
+    has that as `data_break`, until the user decides. The first one after the decision has it as `ended_break`.
     """
 
     blob: Blob
@@ -63,6 +100,9 @@ class Record:
     targets: Mapping[str, Any] | None = field(default=None, hash=False, repr=False)
     omitted: str = ""
     is_manual: bool = False
+    listed_in: str = ""
+    data_break: Break | None = None
+    ended_break: Break | None = None
     text: str = field(default="", repr=False)
     signature: str = field(default="", repr=False)
 
@@ -93,6 +133,9 @@ class Record:
             **({} if self.targets is None else {"targets": self.targets}),
             **({"omitted": self.omitted} if self.omitted else {}),
             **({"is_manual": True} if self.is_manual else {}),
+            **({"listed_in": self.listed_in} if self.listed_in else {}),
+            **({"data_break": self.data_break.to_json()} if self.data_break else {}),
+            **({"ended_break": self.ended_break.to_json()} if self.ended_break else {}),
         }
         text = json.dumps(content, separators=(",", ":"))
         return replace(self, text=text, signature=identity.sign(_RECORD_CONTEXT + text.encode()).hex())
@@ -121,6 +164,12 @@ class Listed:
     names: tuple[str, ...] = ()
 
 
+def preferred_first(newest_first: Sequence[Listed]) -> list[Listed]:
+    """Sort backups for a command that names none. While there is a break, the last backup before it comes first."""
+    data_break = newest_first[0].record.data_break if newest_first else None
+    return sorted(newest_first, key=lambda each: data_break is None or each.record.id != data_break.id)
+
+
 @lru_cache(maxsize=128)
 def _verified(text: str, signature: str) -> Record | None:
     try:
@@ -140,6 +189,9 @@ def _verified(text: str, signature: str) -> Record | None:
             targets=read_targets(content["targets"]) if "targets" in content else None,
             omitted=clean(content.get("omitted"), MAX_OMITTED),
             is_manual=content.get("is_manual") is True,
+            listed_in=str(content.get("listed_in", "")),
+            data_break=Break.from_json(content["data_break"]) if "data_break" in content else None,
+            ended_break=Break.from_json(content["ended_break"]) if "ended_break" in content else None,
             text=text,
             signature=signature,
         )

@@ -16,7 +16,7 @@ from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, json_option
 from kairos_app.cli.output import format_columns, print_json, printable
 from kairos_app.cli.progress import timeout_option
-from kairos_fleet.backup.record import Record
+from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.cli.backup_mirror import mirror
 from kairos_fleet.cli.backup_testing import backup_test
 from kairos_fleet.cli.outside_listing import list_outside
@@ -83,12 +83,14 @@ def list_backups(
             format_age(time.time() - each.record.time),
             format_size(each.record.blob.size),
             each.record.snapshot.version,
-            ", ".join(each.names) or "no holder answers",
+            (", ".join(each.names) or "no holder answers") + (" (after a break)" if each.record.data_break else ""),
         )
         for each in listing
     ]
     headings = ("BACKUP", "TIME", "AGE", "SIZE", "KUBERNETES", "COPIES")
     click.echo(format_columns(headings, rows) if rows else "There is no backup yet. Take one: kairos backup create")
+    if listing and (data_break := listing[0].record.data_break):
+        click.echo(_describe_break(data_break))
     if outside:
         click.echo(printable(f"Outside copy: {outside}"))
     click.echo(_contents(listing[0].record) if listing else VOLUMES, err=True)
@@ -99,7 +101,10 @@ def list_backups(
 @api_option
 @json_option
 def create(api: str | None, as_json: bool, timeout: float | None = None) -> None:
-    """Take a backup now, which is kept for 30 days. Needs the operator key, except on a master."""
+    """Take a backup now, which is kept for 30 days. Needs the operator key, except on a master.
+
+    If the status says that the cluster has gone back to an earlier state, this accepts the present state.
+    """
     listed = BackupClient(ApiClient(api), timeout).create(is_manual=True)
     record = listed.record
     text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}."
@@ -112,6 +117,11 @@ def create(api: str | None, as_json: bool, timeout: float | None = None) -> None
         document | ({"omitted": record.omitted} if record.omitted else {}),
         as_json=as_json,
     )
+    if record.data_break:
+        click.echo(f"Warning: {_describe_break(record.data_break)}", err=True)
+    if record.ended_break and not record.ended_break.is_outside:
+        kept = f"The backup {record.ended_break.id}, from before the cluster went back, is kept for {MANUAL_DAYS} days."
+        click.echo(f"The present state now counts as the right one. {kept}", err=True)
     if record.omitted:
         click.echo(f"Warning: the backup does not include {record.omitted}. Keep your own copy.", err=True)
     if not set(listed.copies) - {record.master}:
@@ -203,6 +213,10 @@ def _print_result(text: str, document: object, *, as_json: bool) -> None:
         print_json(document)
     else:
         click.echo(text)
+
+
+def _describe_break(data_break: Break) -> str:
+    return f"The cluster has gone back to an earlier state after the backup {data_break.id}. See: kairos status"
 
 
 def _contents(record: Record) -> str:

@@ -13,7 +13,7 @@ from dataclasses import asdict, dataclass, fields
 from pathlib import Path
 from typing import Any
 
-from kairos_fleet.backup.record import Record
+from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.offsite.cluster_file import split_cluster_file
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
@@ -43,6 +43,8 @@ class Entry:
     term: str
     serial: int = 0
     is_external: bool = False  # as in `Snapshot`; a stored index may lack it
+    listed_in: str = ""  # as in `Record`
+    before_break: int = 0  # the serial of `Record.data_break`
 
     @property
     def release(self) -> str:
@@ -63,6 +65,8 @@ class Outcome:
     """True if there was no valid index."""
     serials: Collection[int] = ()
     """Those of the backups that the copy keeps. Empty if a later backup has superseded this one."""
+    earlier: Sequence[Entry] = ()
+    """The backups that the copy had before."""
 
 
 def entries_of(index: Index | None) -> list[Entry]:
@@ -77,17 +81,39 @@ def entries_of(index: Index | None) -> list[Entry]:
 
 
 def _read_entry(content: Mapping[str, Any]) -> Entry:
-    values = {"is_external": False, **content}
+    values = {"is_external": False, "listed_in": "", "before_break": 0, **content}
     return Entry(**{key.name: values[key.name] for key in fields(Entry)})
 
 
 def kept_entries(newest_first: Sequence[Entry], recent: int, retention: RetentionSettings) -> list[Entry]:
-    """Return the backups to keep. They include the last before an upgrade and before a restore, to undo either."""
+    """Return the backups to keep. They include the last before an upgrade and before a restore, to undo either.
+
+    The backups after a break make none from before it expire.
+    """
+    serial = newest_first[0].before_break
+    before = [each for each in newest_first[1:] if serial and each.serial <= serial]
+    after = [each for each in newest_first if each not in before]
+    kept = {*_kept(before, recent, retention), *_kept(after, recent, retention)}
+    return [each for each in newest_first if each in kept]
+
+
+def _kept(newest_first: Sequence[Entry], recent: int, retention: RetentionSettings) -> set[Entry]:
+    if not newest_first:
+        return set()
     newest = newest_first[0]
     kept = {*newest_first[:recent], *retained(newest_first, lambda each: each.time, retention)}
     kept.update([each for each in newest_first if each.release != newest.release][:1])
     kept.update([each for each in newest_first if each.term != newest.term][:1])
-    return [each for each in newest_first if each in kept]
+    return kept
+
+
+def possible_breaks(entries: Sequence[Entry]) -> dict[str, list[Break]]:
+    """Return the value for `Holdings.outside`."""
+    found: dict[str, list[Break]] = {}
+    for each in entries:
+        data_break = Break(id=each.id, serial=each.serial, time=each.time, is_outside=True)
+        found.setdefault(each.listed_in, []).append(data_break)
+    return found
 
 
 def is_superseded(entry: Entry, newest: Entry, unix_now: float) -> bool:
@@ -116,7 +142,7 @@ class Copy:
         entry = self._entry(record)
         known = entries_of(previous)
         if known and is_superseded(entry, known[0], unix_now):
-            return Outcome(newest=known[0])
+            return Outcome(newest=known[0], earlier=known)
         files = dict(previous.files) if previous else {}
         files[entry.file] = StoredFile(record.blob.size, record.blob.digest)
         present = await self._store.files(f"{self._directory}/{KIND}")
@@ -144,7 +170,9 @@ class Copy:
         leftovers = () if search.refused else _between(present, [each.file for each in kept])
         expired = {*files, *leftovers} - {*named, *lost}
         serials = [each.serial for each in kept]
-        return Outcome(newest=entry, expired=expired, lost=lost, is_first=previous is None, serials=serials)
+        return Outcome(
+            newest=entry, expired=expired, lost=lost, is_first=previous is None, serials=serials, earlier=known
+        )
 
     async def delete(self, expired: Collection[str]) -> None:
         """Delete expired files, and old indexes, unless the settings forbid it."""
@@ -178,6 +206,8 @@ class Copy:
             term=f"{record.generation}-{record.master.short}-{record.recipient.short}",
             serial=record.serial,
             is_external=record.snapshot.is_external,
+            listed_in=record.listed_in,
+            before_break=record.data_break.serial if record.data_break else 0,
         )
 
     async def _add_cluster_file(self, data: bytes) -> tuple[str, StoredFile]:

@@ -16,7 +16,7 @@ from kairos_core import KairosError
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
-from kairos_fleet.offsite.copy import Copy, Outcome
+from kairos_fleet.offsite.copy import Copy, Outcome, possible_breaks
 from kairos_fleet.offsite.expectation import TOPIC
 from kairos_fleet.offsite.report import MAX_TEXT, Report
 from kairos_fleet.offsite.setup_files import SetupFiles
@@ -153,6 +153,7 @@ class Writer:
             if is_check:  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
             outcome = await copy.add(record, fetch, self._now())
+            self._backups.holdings.outside = possible_breaks(outcome.earlier)
             if outcome.lost:
                 self._note(damaged=f"{outcome.lost[0]} is missing", checked=int(self._now()))
             elif outcome.is_first and self._report.backup:

@@ -26,8 +26,12 @@ _VALUES = (
     "is_restored",
     "restored_time",
     "only_holder_time",
+    "signed",
 )
 _TEXTS = ("order", "mount", "restore", "last_good", "break_reason", "before_break")
+
+MAX_SIGNED = 200
+"""Times of records that a history remembers. A holder that has been off for longer cannot show a rollback."""
 
 
 @dataclass(slots=True, kw_only=True)
@@ -62,6 +66,8 @@ class History:
     """The time of the backup that was last restored here. It may be in the future, if a clock was ahead."""
     only_holder_time: float = 0
     """The Unix time of the last backup that none of the cluster's other machines could take."""
+    signed: list[int] = field(default_factory=list)
+    """The times of this machine's last records, in order. It has signed no other record after the first of them."""
     last_good: str = ""
     break_reason: str = ""
     before_break: str = ""
@@ -69,6 +75,10 @@ class History:
     # The other fields are not saved.
     is_new: bool = True
     """True while nothing says what the volume should contain."""
+    compared_with: frozenset[PeerId] = frozenset()
+    """The machines that were asked for later records of this machine, and have been online since."""
+    boot_time: float = 0
+    """The difference between the clocks at that time. It leaps when a virtual machine resumes from a snapshot."""
     error: str = ""
     failures: int = 0
     lacks_directory: bool = False
@@ -113,6 +123,7 @@ class History:
             history.is_restored = saved.get("is_restored") is True
             history.restored_time = int(saved.get("restored_time", 0))
             history.only_holder_time = float(saved.get("only_holder_time", 0))
+            history.signed = list(map(int, saved.get("signed", ())))
             history.is_new = history.last is None and not history.restore
             return history
         return History(work=work)
@@ -134,6 +145,22 @@ class History:
     def next_time(self, now: int) -> int:
         """Return the time for a new record, which must look newer than the backups that its data comes from."""
         return max(now, self.restored_time + 1, self.last.time + 1 if self.last else 0)
+
+    def remembers(self, time: int) -> bool:
+        """Return False if this machine cannot have signed a record with this time, as far as this history knows."""
+        signed = self._signed()
+        return time <= signed[0] or time in signed
+
+    def note_signed(self, time: int) -> None:
+        """Remember the time of a new record. Save the history before another machine gets that record."""
+        signed = self._signed()
+        if time > signed[0]:  # otherwise the clock has gone back
+            self.signed = sorted({*signed, time})[-MAX_SIGNED:]
+        else:
+            self.signed = signed
+
+    def _signed(self) -> list[int]:
+        return self.signed or [self.last.time if self.last else int(self.since)]
 
     def start_from(self, contents: Contents | None) -> None:
         """Take the volume's present data for the right one, because the operator has restored or accepted it."""

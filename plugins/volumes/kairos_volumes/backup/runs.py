@@ -19,6 +19,7 @@ from kairos_volumes.backup.earlier import find_earlier_backups
 from kairos_volumes.backup.freeze import Freeze, freeze_limit
 from kairos_volumes.backup.group import Group
 from kairos_volumes.backup.history import History
+from kairos_volumes.backup.rollback import notice_rollback
 from kairos_volumes.backup.second_copy import SecondCopy
 from kairos_volumes.backup.taking import Plan, take_backup
 from kairos_volumes.restic.memory import FURTHER_MEMORY, RESTIC_MEMORY, WAIT_WHILE_STOPPED
@@ -29,6 +30,9 @@ logger = logging.getLogger(__name__)
 
 SHORTEST_WAIT = 30.0
 """Seconds that a claim waits for the others of its group, even if half of the interval is less."""
+
+MAX_SEARCHES = 4
+"""Volumes whose backups are searched at the same time. Each search opens a stream to every machine."""
 
 
 class Runs:
@@ -47,6 +51,7 @@ class Runs:
         self._report = report
         self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._freezing = asyncio.Lock()
+        self._searches = asyncio.Semaphore(MAX_SEARCHES)
         self._second_copies: dict[str, SecondCopy] = {}
         self._heavy_work: dict[str, HeavyWork] = {}
 
@@ -70,8 +75,20 @@ class Runs:
         """Return True while a backup uses a volume's work directory."""
         return uid in self._locks and self._locks[uid].locked()
 
+    async def notice_rollbacks(self, uids: Sequence[str]) -> bool:
+        """Report the volumes that have gone back in time with this machine's disk. Return True if there is one."""
+        is_found = False
+        for uid in uids:
+            with suppress(KairosError):  # the next backup tries again
+                async with self._locks[uid], self._searches:
+                    is_found |= await notice_rollback(self._parts, self._volumes[uid], self._histories[uid])
+        if is_found:
+            self._report()
+        return is_found
+
     async def back_up(self, uids: Sequence[str], order: str = "") -> None:
         """Back up a group. The failure of one claim does not stop the others."""
+        await self.notice_rollbacks(uids)
         volumes = [self._volumes[uid] for uid in uids]
         try:
             async with self._reserve_memory(volumes, MEMORY_TIMEOUT) as work:

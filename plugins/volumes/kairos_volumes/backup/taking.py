@@ -25,6 +25,7 @@ from kairos_sdk.host.trees import delete_tree
 from kairos_volumes.backup.breaks import Contents, break_between
 from kairos_volumes.backup.copies import COPIES, Copies, other_machines, rank_holders
 from kairos_volumes.backup.disks import directory_id, left_out_mounts, require_disk
+from kairos_volumes.backup.earlier import find_holders
 from kairos_volumes.backup.group import Group, Moment
 from kairos_volumes.backup.history import History
 from kairos_volumes.backup.own_copy import WAIT, OwnCopy, choose_own_copy
@@ -158,6 +159,9 @@ class _Backup:
             pruned = await self._prepare(name, is_new=previous is None)
             reading = await self._read_files(plan, progress)
             record = await self._record(reading, plan, recipient, name)
+            history.note_signed(record.time)
+            with disk_errors(f"write to {history.work}"):
+                await finish_in_thread(history.save)
             holders = await copies.finish(record, candidates)
         finally:
             history.read_progress = None
@@ -320,13 +324,19 @@ class _Backup:
             history.avoided = (history.avoided - set(sources)) | (set(sources) - set(self._repository.sources))
         if self._repository.sources:
             return last
-        if known and may_wait and history.failures < PATIENCE:
+        if known and may_wait and history.failures < PATIENCE and not await self._is_lost(last, known):
             raise OperationError(f"no holder of the last backup answers. {self._copies.explain()}".strip(" ."))
         # A machine that has lost files can still hold a new repository. One that was unreachable still has the old one.
         for peer in online:
             if not self._copies.delivery(peer).has_had_outage:
                 self._copies.problems.pop(peer, None)
         return None
+
+    async def _is_lost(self, last: Record, holders: Sequence[PeerId]) -> bool:
+        """Return True if all holders answer, and none has a backup any more, as after the rollback of their disks."""
+        host = self._parts.host
+        do_answer = all(host.is_online(peer) and not self._copies.delivery(peer).has_had_outage for peer in holders)
+        return do_answer and not await find_holders(self._parts, last)
 
     def _others(self) -> list[Member]:
         return other_machines(self._parts.host.me, self._parts.host.cluster_members())
