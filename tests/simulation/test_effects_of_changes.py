@@ -103,7 +103,8 @@ async def encrypt_grow_and_restore(lab):
     key = key_of(master)
     assert "aescbc" in key
     await cluster.kairos("backup", "create")
-    await cluster.kairos("restore", "--yes")
+    newest = json.loads(await cluster.kairos("backup", "list", "--json"))[0]["id"]
+    await cluster.kairos("restore", newest, "--yes")
     await cluster.kairos("cluster", "grow", "--masters=3", "--yes")
 
     assert set(map(key_of, cluster.nodes)) == {key}
@@ -136,9 +137,7 @@ async def edit_the_masters_file(lab):
     master, worker = cluster.nodes
 
     assert "kairos upgrade kubernetes" in await cluster.edit(master, code=1, install={"version": "v1.37.1+k3s1"})
-    await cluster.kairos("rollout", "abort", "--yes")
     assert "when a cluster is created" in await cluster.edit(master, code=1, args=["--cluster-cidr=10.50.0.0/16"])
-    await cluster.kairos("rollout", "abort", "--yes")
     assert "--cluster-cidr cannot change" in await cluster.kairos("doctor", code=1)
     assert starts_of(master) == 1
 

@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_core.interfaces.changes import Change, Effect, MachineChange
 from kairos_core.version import is_older, version_numbers
+from kairos_sdk.service.nested_settings import shown_value
 
 ENCRYPTION = "--secrets-encryption"
 VERSION = "k3s.install.version"
@@ -69,6 +70,7 @@ _READ_AT_START = (
 
 _NEW_NODE = "the machine registers as a new Node. Local volumes stay bound to the old one"
 _NEW_CONTAINERS = "the machine needs its images again, and a reboot to replace the running containers"
+_OLD_RULES = "Its iptables rules stay until you run: kairos restart --reboot NODE"
 _RESTORE = "k3s would reset the cluster's data at each start. To restore a backup, run: kairos restore"
 _CONSEQUENCES = {
     "--cluster-init": "a master with SQLite converts its data to etcd, and cannot go back",
@@ -77,8 +79,8 @@ _CONSEQUENCES = {
     "--container-runtime-endpoint": _NEW_CONTAINERS,
     "--default-local-storage-path": "existing volumes stay where they are",
     "--disable-agent": "the master's Node stops running pods",
-    "--disable-kube-proxy": "Services work only if another program replaces kube-proxy",
-    "--disable-network-policy": "NetworkPolicies are no longer enforced",
+    "--disable-kube-proxy": f"another program must replace kube-proxy. {_OLD_RULES}",
+    "--disable-network-policy": f"NetworkPolicies are no longer updated. {_OLD_RULES}",
     "--docker": _NEW_CONTAINERS,
     "--etcd-s3-retention": "k3s deletes its snapshots beyond that number",
     "--etcd-snapshot-retention": "k3s deletes its snapshots beyond that number",
@@ -172,12 +174,10 @@ def late_encryption_problem(version: str) -> str:
 
 def _refusal(name: str, before: Mapping[str, str], after: Mapping[str, str], version: str) -> str:
     if name in FIXED:
-        created = f"with {before[name]}" if name in before else "without it"
+        created = f"with {shown_value(name, before[name])}" if name in before else "without it"
         return f"it counts only when a cluster is created. This one was created {created}. Remove it from the file"
     if name == ENCRYPTION and name in before:
-        return (
-            "the encrypted Secrets would become unreadable. To decrypt them, see: k3s secrets-encrypt disable"
-        )
+        return "the encrypted Secrets would become unreadable. To decrypt them, see: k3s secrets-encrypt disable"
     if name == ENCRYPTION:
         return late_encryption_problem(version)
     if name == _PROVIDER and ENCRYPTION in before:

@@ -59,7 +59,7 @@ class LateEncryption:
         self._host = host
         self._rollouts = rollouts
         self._turns = turns
-        self._unfinished = directory / "encrypting"
+        self._unfinished = directory / "encrypting"  # has the masters at the time when this one found no key
         self._error = ""
 
     async def run(self) -> None:
@@ -124,7 +124,7 @@ class LateEncryption:
         with disk_errors(f"write {self._unfinished}"):
             is_begun = await asyncio.to_thread(self._unfinished.exists)
             if state is KeyState.MISSING and not is_begun:
-                await finish_in_thread(write_file, self._unfinished, b"")
+                await finish_in_thread(write_file, self._unfinished, self._masters())
             elif state is KeyState.OFF or not is_begun:
                 await asyncio.to_thread(self._unfinished.unlink, missing_ok=True)
                 return True
@@ -139,21 +139,32 @@ class LateEncryption:
             await self._finish(engine)
             return True
         if state is KeyState.MISSING and _HAS_KEY in stages.values():
-            await self._fetch_key(engine)
+            await self._restart(engine)
+            if await asyncio.to_thread(engine.state) is KeyState.MISSING:
+                raise OperationError("Kubernetes has restarted, but has not got the key of the other masters")
         elif state is KeyState.UNFINISHED or (_ON_TRIAL not in stages.values() and self._is_first_of_all()):
-            async with self._turns.turn("to create the key for Secrets"):
-                await engine.create_key()
-                self._publish(_HAS_KEY)
+            await self._create_key(engine)
         return False
 
-    async def _fetch_key(self, engine: SecretsEncryption) -> None:
+    async def _create_key(self, engine: SecretsEncryption) -> None:
+        """Create the key. If the masters have changed, restart instead: a former one may have left a key to use."""
+        masters = self._masters()
+        with disk_errors(f"update {self._unfinished}"):
+            if await asyncio.to_thread(self._unfinished.read_bytes) != masters:
+                await self._restart(engine)
+                await finish_in_thread(write_file, self._unfinished, masters)
+                return
+        async with self._turns.turn("to create the key for Secrets"):
+            if self._masters() == masters:
+                await engine.create_key()
+                self._publish(_HAS_KEY)
+
+    async def _restart(self, engine: SecretsEncryption) -> None:
         async with self._turns.turn("with the key for Secrets"):
             async with self._host.engine_maintenance("restarting with the key for Secrets"):
                 await self._stop_kubernetes()
                 await finish_in_thread(engine.prepare_start)
             await wait_until_ready(self._host)
-        if await asyncio.to_thread(engine.state) is KeyState.MISSING:
-            raise OperationError("Kubernetes has restarted, but has not got the key of the other masters")
 
     async def _finish(self, engine: SecretsEncryption) -> None:
         """Rewrite what other masters have written without the key, and erase the clear text from the history."""
@@ -190,6 +201,9 @@ class LateEncryption:
     async def _stop_kubernetes(self) -> None:
         if self._host.engine and (service := await self._host.engine.service()):
             await service.stop()
+
+    def _masters(self) -> bytes:
+        return " ".join(map(str, sorted(self._host.cluster.masters if self._host.cluster else ()))).encode()
 
     def _is_first_of_all(self) -> bool:
         return self._is_under_way() and self._host.me.peer == min(self._entries())
