@@ -33,6 +33,7 @@ from kairos_fleet.cli.apply_consequences import Consequences, find_consequences,
 from kairos_fleet.cli.apply_effect import check_effect, cluster_settings_of
 from kairos_fleet.cli.apply_plan import PATIENCE, own_reader, plan_changes
 from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
+from kairos_fleet.cli.apply_subnet import check_subnet
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
 from kairos_fleet.client.settings import SettingsFile, open_layers, selects
@@ -155,6 +156,7 @@ def _plan(
     """Return each machine's difference, and what that does to Kubernetes. Raises OperationError if it is refused."""
     values = {each: (_values(old, each), _values(new, each)) for each in client.machines()}
     own = own_reader(remote)
+    check_subnet(values, own, [each["address"] or "" for each in client.api.status()["machines"]])
     consequences = find_consequences(cluster_settings_of(client.machines()), definition, values, own)
     consequences.refuse()
     return plan_changes(remote, values, own), consequences
