@@ -11,7 +11,7 @@ from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.hosts import Host
 from tests.virtual_runs import run
 
-pytestmark = pytest.mark.simulation
+pytestmark = [pytest.mark.simulation, pytest.mark.timeout(600)]
 
 KEY = "/etc/kairos/operator.key"
 POLICY = "/etc/rancher/k3s/audit.yaml"
@@ -129,6 +129,32 @@ async def apply_change_and_remove(lab):
 
 def test_files_reach_their_machines_and_restart_only_the_kubernetes_that_reads_them():
     run(apply_change_and_remove)
+
+
+async def grow(lab):
+    cluster = await Cluster.form(lab, 3)
+    webhook = "/etc/shop/webhook"  # no master may create a file with such a name on another
+    put(cluster.master.machine, POLICY, RULES * 1000)
+    put(cluster.master.machine, webhook, "by hand")
+    flags = [*AUDIT["k3s"]["args"], f"--kube-apiserver-arg=audit-webhook-config-file={webhook}"]
+    await cluster.apply({"k3s": {"args": flags}})
+
+    for command in (("cluster", "grow", "--masters=3", "--yes"), ("role", "spare", cluster.workers[0].name)):
+        text = await cluster.kairos(*command, code=1)
+        assert "nothing was changed" in text
+        assert f"needs the file {webhook}" in text
+    assert not cluster.master.machine.path("/var/lib/rancher/k3s/server/db/etcd").exists()
+
+    await cluster.apply(files({webhook: "applied"}), "--role=master")
+    await cluster.kairos("cluster", "grow", "--masters=3", "--yes")
+    await cluster.until_ready()
+    assert [(read(each, POLICY), read(each, webhook)) for each in await cluster.masters()] == [
+        (RULES * 1000, "applied")
+    ] * 3
+
+
+def test_new_masters_get_the_files_that_their_flags_name_or_are_refused_before_any_change():
+    run(grow)
 
 
 async def apply_an_impossible_file(lab):

@@ -17,7 +17,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Protocol, cast
 
-from kairos_core import Drop, KairosError, PeerId, ProtocolError, SecretStr, Stream
+from kairos_core import Drop, EngineState, KairosError, PeerId, ProtocolError, SecretStr, Stream
 from kairos_fleet.definition.keeper import Definitions
 from kairos_fleet.definition.master_settings import Table, decode, encode
 from kairos_fleet.definition.named_files import (
@@ -62,7 +62,8 @@ class NewMasters:
 
     async def problem_of(self, peer: PeerId) -> str:
         """Return why a machine could not start as a master, or "". Masters of 0.8.0 cannot tell, so that is "" too."""
-        if not self._other_masters() or not self._host.is_alive(peer):
+        is_master = self._host.cluster is not None and self._host.me.peer in self._host.cluster.masters
+        if not (is_master or self._other_masters()) or not self._host.is_alive(peer):
             return ""
         if peer == self._host.me.peer:
             return await self._own_problem()
@@ -72,7 +73,7 @@ class NewMasters:
         except KairosError as error:
             if machine is not None and FILES in machine.accepts:
                 return f"it cannot be checked: {error}"
-        table, provided = await self._ask_needs()
+        table, provided = await self._needs_of(peer) if is_master else await self._ask_needs()
         if provided or any(each.files for each in table.values()):
             return "it cannot get the masters' files, because its plugin fleet is missing or old: kairos upgrade agent"
         return ""
@@ -81,13 +82,11 @@ class NewMasters:
         """On a new master, add the missing files that the masters' settings name. `take_over` reports any others."""
         if not any(each.files for each in theirs.values()):
             return
-        for peer in self._other_masters():
+        for peer in self._other_masters():  # some may be new too, and have nothing yet
             try:
                 await self._fetch_from(peer)
             except KairosError as error:
                 logger.warning("cannot fetch the files that the masters' settings name: %s", error)
-            else:
-                return
 
     async def serve_check(self, stream: Stream, request: Message) -> Message:
         """Answer whether this machine could start as a master."""
@@ -96,12 +95,9 @@ class NewMasters:
     async def serve_needs(self, stream: Stream, request: Message) -> Message:
         """Tell a machine which settings it would get as a master, and which files would come with them."""
         self._require_masters(self._host.me.peer)
-        table = await asyncio.to_thread(self._settings.effective)
-        files, _ = await asyncio.to_thread(lambda: list_files(self._settings.files()))
-        provided = [each.path for each in files if may_add(each)]
-        if SETTINGS in self._actions.accepts and (target := self._definitions.current().settings):
-            action = cast("_SettingsAction", await self._actions.load(SETTINGS))
-            provided += await action.files_of_master(target, stream.peer)
+        if not (self._definitions.observer.is_current or self._host.engine_state is EngineState.READY):
+            raise OperationError("the master is not ready. See: kairos status")
+        table, provided = await self._needs_of(stream.peer)
         shown = {name: replace(each, value=SecretStr("")) for name, each in table.items()}
         return {"settings": encode(shown), "provided": provided}
 
@@ -126,8 +122,17 @@ class NewMasters:
         machines = self._inventory.machines()
         masters = self._host.cluster.masters if self._host.cluster else frozenset()
         able = (peer for peer in masters & machines.keys() if FILES in machines[peer].accepts)
-        others = [peer for peer in able if peer != self._host.me.peer and self._host.is_alive(peer)]
-        return sorted(others, key=lambda peer: (not machines[peer].kubernetes, peer))
+        return sorted(peer for peer in able if peer != self._host.me.peer and self._host.is_alive(peer))
+
+    async def _needs_of(self, peer: PeerId) -> tuple[Table, list[str]]:
+        """On a master, return its settings, and the files that a machine would get if it became one too."""
+        table = await asyncio.to_thread(self._settings.effective)
+        files, _ = await asyncio.to_thread(lambda: list_files(self._settings.files()))
+        provided = [each.path for each in files if may_add(each)]
+        if SETTINGS in self._actions.accepts and (target := self._definitions.current().settings):
+            action = cast("_SettingsAction", await self._actions.load(SETTINGS))
+            provided += await action.files_of_master(target, peer)
+        return table, provided
 
     async def _ask_needs(self) -> tuple[Table, list[str]]:
         failure = "none is online"
