@@ -269,7 +269,7 @@ def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
 
 
 def _if_gone(it: Situation) -> str:
-    """Return advice on how to remove the one unresponsive machine, if it is no master and the cluster has one. Else ""."""
+    """Return advice on how to remove the one unresponsive machine. It is "" for a master, and without a cluster."""
     peer, *others = it.silent
     if others or peer in it.masters or not it.masters:
         return ""
