@@ -66,7 +66,12 @@ class WrittenFiles:
         return os.path.lexists(path) and _digest_at(path) not in self._load().get(path, ())
 
     def _write(self, file: MachineFile) -> None:
-        self._check(file)
+        if file.source:
+            raise EngineError(
+                f"p2p.files has a source for {file.path}, which only kairos apply and kairos deploy read. In a "
+                "machine's own file, write the content"
+            )
+        self.check(file.path)
         path = Path(file.path)
         content = file.text.encode()
         digest = hashlib.sha256(content).hexdigest()
@@ -83,13 +88,9 @@ class WrittenFiles:
             path.chmod(file.mode)
         self._save(file.path, [digest])
 
-    def _check(self, file: MachineFile) -> None:
-        if file.source:
-            raise EngineError(
-                f"p2p.files has a source for {file.path}, which only kairos apply and kairos deploy read. In a "
-                "machine's own file, write the content"
-            )
-        path = Path(file.path)
+    def check(self, name: str) -> None:
+        """Raise EngineError if no file may be written to this path."""
+        path = Path(name)
         real = path.parent.resolve() / path.name
         is_own = any(real.is_relative_to(Path(each).resolve()) for each in self._own_places)
         reason = "belongs to Kairos" if is_own else why_refused(str(real))

@@ -170,5 +170,5 @@ async def apply_an_impossible_file(lab):
     assert [read(each, POLICY) for each in cluster.nodes] == [RULES, RULES]
 
 
-def test_a_file_that_cannot_be_written_halts_the_rollout_and_the_others_go_back():
+def test_a_file_that_cannot_be_written_halts_the_rollout_before_any_change():
     run(apply_an_impossible_file)
