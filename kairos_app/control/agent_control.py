@@ -7,6 +7,7 @@ import base64
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from kairos_app.control.finding_publisher import publish_findings
@@ -47,7 +48,6 @@ from kairos_core.model import Finding, PeerId, Role
 from kairos_core.registry.providers import Kind
 from kairos_core.runtime.belongings import set_aside_data_of
 from kairos_core.runtime.leave_requests import request_leave
-from kairos_core.runtime.master_reports import read_master_reports
 from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.plugin_hosts import read_topic
 from kairos_core.trust.signed_orders import ROLE, decode_order
@@ -380,11 +380,11 @@ class AgentControl(Control):
         view = self._reconciler.look()
         decision = self._reconciler.actions.decision
         names = dict.fromkeys(roles.masters(view, decision) if decision else (), "")
-        names.update(read_master_reports(self._driver, Situation(view, decision)).expired)
         for row in self._node.enrollment.describe()["members"] if self._node.enrollment else ():
             if self._driver.get(PEERS, row["peer"]) is None:  # a present member may belong to another cluster
                 names[PeerId.parse(row["peer"])] = row["name"]
         known = {peer: NodeEntry(peer, name, node=name and kubernetes_name(name)) for peer, name in names.items()}
+        known |= {peer: replace(each, name=names.get(peer) or each.name) for peer, each in view.away.items()}
         known |= leave_requests.requested(view, decision)
         others = self.machines_of_other_clusters()
         return {peer: machine for peer, machine in known.items() if peer not in view.nodes and peer not in others}

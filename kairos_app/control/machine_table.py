@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from kairos_app.control.interface import MachineStatus
 from kairos_app.health.peer_paths import PeerPath
@@ -49,7 +50,7 @@ class MachineTable:
         """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
         view = self._view
         path = self._paths.get(peer, PeerPath())
-        node = view.nodes.get(peer) or NodeEntry(peer, self._expired.get(peer, ""))
+        node = view.nodes.get(peer) or replace(view.away.get(peer, NodeEntry(peer)), name=self._expired.get(peer, ""))
         member = self._members.get(peer)
         vote = view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())

@@ -428,15 +428,15 @@ class NodeReport:
             arriving=frozenset(unheard) - {view.me},
             is_linked=is_linked(),
             deleted=reported.deleted,
-            expired=self._expired(situation, reported.expired),
+            expired=self._expired(situation),
         )
 
-    def _expired(self, it: Situation, reported: Mapping[PeerId, str]) -> dict[PeerId, str]:
+    def _expired(self, it: Situation) -> dict[PeerId, str]:
         """Return the names of the machines that have been offline for more than a day, and that nobody has removed."""
         view = it.view
-        # No master can report the last one. A laptop that reaches no node at all cannot judge it either.
+        # Nobody may have a description of a lost master. A laptop that reaches no node at all cannot judge it.
         names = dict.fromkeys(it.masters, "") if it.lacks_master and it.nodes & view.alive else {}
-        names.update(reported)
+        names.update({peer: machine.name for peer, machine in view.away.items()})
         accounted_for = (view.nodes, view.alive, view.removed, view.revoked, view.leave_requests)
         peers = [peer for peer in names if not any(peer in each for each in accounted_for)]
         if peers and self._node.enrollment:  # a machine's own name may differ from that of its Node

@@ -30,5 +30,5 @@ def is_external(view: View, decision: Decision | None, spec: Spec | None = None)
         return any(view.reports.get(peer, Report()).role in _MASTER_ROLES for peer in view.database_users)
     masters = roles.masters(view, decision)
     ready = {peer for peer in masters & view.alive if view.reports.get(peer, Report()).engine == EngineState.READY}
-    earlier = {peer for peer, node in view.nodes.items() if node.serves == decision.cluster_id}
+    earlier = {peer for peer, node in view.known.items() if node.serves == decision.cluster_id}
     return not view.database_users.isdisjoint(ready or masters | earlier)

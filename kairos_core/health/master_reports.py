@@ -17,7 +17,7 @@ from kairos_core.model import Command, EngineState, Finding, PeerId, Remedy, Rol
 MAX_DELETED = 256
 """Maximum deleted machines in one ledger entry, which holds 16 KiB. Further ones are reported as unresponsive."""
 
-MAX_EXPIRED = 8
+MAX_EXPIRED = 32
 """Maximum expired machines in that entry. Further ones appear when these are back or removed."""
 
 STALE_ROUNDS = 4

@@ -33,13 +33,13 @@ class Situation:
 
     def name_of(self, peer: PeerId) -> str:
         """Return a machine's name, or its short peer id if the name is not a valid host name."""
-        node = self.view.nodes.get(peer)
-        return safe_name(node.name if node else self.expired.get(peer, ""), peer)
+        node = self.view.known.get(peer)
+        return safe_name(self.expired.get(peer) or (node.name if node else ""), peer)
 
     def unique_name_of(self, peer: PeerId) -> str:
         """Return a machine's name for a command, or its short peer id if another machine has that name too."""
         name = self.name_of(peer)
-        names = [*(node.name for node in self.view.nodes.values()), *self.expired.values()]
+        names = list(map(self.name_of, self.view.known.keys() | self.expired.keys()))
         return name if names.count(name) == 1 else peer.short
 
     def names_of(self, peers: Collection[PeerId]) -> str:
@@ -95,7 +95,7 @@ class Situation:
     @property
     def nodes(self) -> frozenset[PeerId]:
         """The machines of the network, excluding removed ones and the temporary `kairos bridge` peers."""
-        listed = frozenset(peer for peer, node in self.view.nodes.items() if node.kind == "node")
+        listed = frozenset(peer for peer, node in self.view.known.items() if node.kind == "node")
         return listed.union(self.expired) - self.removed
 
     @property

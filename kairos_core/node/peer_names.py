@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Collection
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.ledger.buckets import PEERS
@@ -26,6 +27,8 @@ class PeerNames:
     def __init__(self) -> None:
         self._names: dict[str, str] = {}  # by short peer id; empty if the name is unsafe
         self._counts = Counter[str]()
+        self.away: Collection[str] = ()
+        """The names of the machines whose entries have expired. Their namesakes keep their ids too."""
 
     def note(self, entry: Entry, *, stands: bool) -> None:
         """Record that a ledger entry was added or removed."""
@@ -46,7 +49,7 @@ class PeerNames:
     def describe(self, peer: PeerId) -> str:
         """Return a peer's short id for `insert`, or `name (id)` if several machines have its name."""
         name = self._names.get(peer.short)
-        return f"{name} ({peer.short})" if name and self._counts[name] > 1 else peer.short
+        return f"{name} ({peer.short})" if name and not self._is_unique(name) else peer.short
 
     def insert(self, text: str) -> str:
         """Replace each short peer id in `text` with its machine's name, unless the name is unknown or a duplicate."""
@@ -54,4 +57,7 @@ class PeerNames:
 
     def _name(self, short_id: re.Match[str]) -> str:
         name = self._names.get(short_id[0])
-        return name if name and self._counts[name] == 1 else short_id[0]
+        return name if name and self._is_unique(name) else short_id[0]
+
+    def _is_unique(self, name: str) -> bool:
+        return self._counts[name] == 1 and name not in self.away

@@ -87,7 +87,6 @@ def read_master_reports(driver: GossipDriver, it: Situation) -> MasterReport:
         deleted=frozenset().union(*(each.deleted for each in reports)),
         has_external_datastore=it.has_external_datastore,
         stale_cordons=frozenset().union(*(each.stale_cordons for each in reports)),
-        expired={peer: name for each in reports for peer, name in each.expired.items()},
     )
 
 

@@ -36,7 +36,7 @@ class OrderPreview:
         """Describe the node that a signed order is about: its names, its cluster, and its removal status."""
         view = self._reconciler.look()
         decision = self._reconciler.actions.decision
-        node = view.nodes.get(peer)
+        node = view.known.get(peer)
         masters = roles.masters(view, decision) if decision else set()
         statuses = (row for (_, leaver, author), row in view.farewells.items() if leaver == peer and author in masters)
         status = max(statuses, key=lambda each: (len(each.secrets or ()), each.is_done), default=None)
@@ -129,7 +129,7 @@ class OrderPreview:
         return {
             "cluster_id": decision.cluster_id,
             "generation": decision.generation,
-            "masters": [f"{view.nodes[p].name} ({p.short})" if p in view.nodes else p.short for p in masters],
+            "masters": [f"{view.known[p].name} ({p.short})" if p in view.known else p.short for p in masters],
             "subject": f"{self._network_id}/{decision.generation}",
             "body": b64encode(pack(order.encode())).decode(),
         }

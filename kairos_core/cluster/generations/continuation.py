@@ -178,4 +178,4 @@ def _check_can_be_master(view: View, decision: Decision, peer: PeerId) -> None:
 
 def _name(view: View, peer: PeerId) -> str:
     """Return a node's name for a message or a command, or its short peer ID if the name is not a host name."""
-    return safe_name(view.nodes[peer].name if peer in view.nodes else "", peer)
+    return safe_name(view.known[peer].name if peer in view.known else "", peer)

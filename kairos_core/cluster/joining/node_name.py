@@ -27,7 +27,7 @@ def kubernetes_name(host_name: str) -> str:
 def own_name(host_name: str, view: View) -> str:
     """Return this machine's node name in lower case, with a suffix if another machine has or may choose that name."""
     name = kubernetes_name(host_name).lower()
-    others = [node for peer, node in view.nodes.items() if peer != view.me and node.kind == "node"]
+    others = [node for peer, node in view.known.items() if peer != view.me and node.kind == "node"]
     rivals = [node for node in others if kubernetes_name(node.name).lower() == name]
     # Among machines whose host names are spelled differently, each takes a suffix.
     is_first = all(node.name == host_name == kubernetes_name(host_name) and view.me < node.peer for node in rivals)

@@ -91,16 +91,19 @@ def master_to_remove(view: View, decision: Decision, lost: Collection[PeerId], *
     """
     if has_etcd and not has_majority(view, decision):
         return None
-    before = set(roles.ha_masters(view, decision))
-    out = _removed_masters(view, decision)
     for peer in sorted(roles.masters(view, decision)):
         is_lost = peer in lost or roles.is_without_disk(view, decision, peer)
         name = _name_of(view, peer)
-        without = out | {peer}
-        successors = set(roles.assignment(view, decision, without, _awaited(view, decision, without))) - before
-        if is_lost and name and successors:
+        if is_lost and name and has_successor(view, decision, peer):
             return NodeRemoval(decision.cluster_id, peer, name)
     return None
+
+
+def has_successor(view: View, decision: Decision, master: PeerId) -> bool:
+    """Return True if an online machine would take the position of a master, once that is removed."""
+    without = _removed_masters(view, decision) | {master}
+    after = roles.assignment(view, decision, without, _awaited(view, decision, without))
+    return not set(after) <= set(roles.ha_masters(view, decision))
 
 
 def is_replaced(view: View, decision: Decision, durable: DurableState) -> bool:
@@ -140,7 +143,7 @@ def has_majority(view: View, decision: Decision) -> bool:
 
 def _name_of(view: View, peer: PeerId) -> str:
     """Return a node's Kubernetes name, or "" if the name is unknown or another node has the same name."""
-    node = view.nodes.get(peer)
+    node = view.known.get(peer)
     name = (node.node or node.name) if node else ""
-    owners = [other for other, each in view.nodes.items() if name.lower() == (each.node or each.name).lower()]
+    owners = [other for other, each in view.known.items() if name.lower() == (each.node or each.name).lower()]
     return name if owners == [peer] else ""

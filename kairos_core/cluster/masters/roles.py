@@ -68,7 +68,7 @@ def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[Pe
 
 def _nearest(view: View, peers: Sequence[PeerId], master: PeerId) -> list[PeerId]:
     """Sort nodes so that those at a master's site come first, because etcd needs fast links between masters."""
-    home = view.nodes[master].site if master in view.nodes else ""
+    home = view.known[master].site if master in view.known else ""
     return sorted(peers, key=lambda peer: view.nodes[peer].site != home) if home else list(peers)
 
 

@@ -30,13 +30,14 @@ def may_request(view: View, decision: Decision | None, author: PeerId) -> bool:
 def requested(view: View, decision: Decision | None) -> dict[PeerId, NodeEntry]:
     """Return the machines with an authorized removal request, each with its last known description."""
     return {
-        peer: view.nodes.get(peer) or view.removed.get(peer) or _expired(view, peer, name)
+        peer: view.nodes.get(peer) or view.removed.get(peer) or view.away.get(peer) or _ordered(view, peer, name)
         for peer, name in view.leave_requests.items()
         if peer not in view.setters or may_request(view, decision, view.setters[peer])
     }
 
 
-def _expired(view: View, peer: PeerId, node: str) -> NodeEntry:
+def _ordered(view: View, peer: PeerId, node: str) -> NodeEntry:
+    """Describe a machine by the names in the request itself."""
     if replacement := view.replacements.get(peer):
         return NodeEntry(peer, name=replacement.name, node=replacement.node)
     return NodeEntry(peer, name=node, node=node)
@@ -58,5 +59,5 @@ def to_hide(view: View, decision: Decision | None, online: Collection[PeerId]) -
 def deletable_name(view: View, machine: NodeEntry) -> str:
     """Return the name of a machine's Kubernetes node; "" if it has none, or if another machine uses the same name."""
     name = machine.node.lower()
-    is_shared = any(each.node.lower() == name and peer != machine.peer for peer, each in view.nodes.items())
+    is_shared = any(each.node.lower() == name and peer != machine.peer for peer, each in view.known.items())
     return "" if is_shared else machine.node

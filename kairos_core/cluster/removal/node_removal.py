@@ -196,13 +196,13 @@ def failed_removals(view: View, decision: Decision) -> Iterator[tuple[str, str]]
 
 def _revoked(view: View) -> list[tuple[PeerId, str]]:
     """Return the revoked machines whose Kubernetes node must be removed, each with its node name."""
-    in_use = {node.node.lower() for node in view.nodes.values()}  # an attacker may have claimed another node's name
+    in_use = {node.node.lower() for node in view.known.values()}  # an attacker may have claimed another node's name
     return [(peer, name) for peer, name in sorted(view.revoked.items()) if name and name.lower() not in in_use]
 
 
 def _is_its_name(view: View, peer: PeerId, name: str) -> bool:
     """Return True if no other node has the name in a leave request. This prevents the removal of the wrong node."""
-    return [other for other, node in view.nodes.items() if node.node.lower() == name.lower()] == [peer]
+    return [other for other, node in view.known.items() if node.node.lower() == name.lower()] == [peer]
 
 
 def _is_done(view: View, decision: Decision, peer: PeerId, asked: Departure) -> bool:

@@ -72,6 +72,7 @@ class PeerFilter:
             alive=view.alive - hidden,
             nodes=self._rows(view.nodes),
             removed={peer: view.nodes[peer] for peer in self._by_reason.get(REMOVED, ()) if peer in view.nodes},
+            away=self._rows(view.away),
             reports=self._rows(view.reports),
             prepares=self._rows(view.prepares),
             registers=self._rows(view.registers),

@@ -66,7 +66,7 @@ def taken_over(durable: DurableState, replacement: Replacement, host_name: str) 
 
 def is_in_use(view: View, node_name: str, *, apart_from: Collection[PeerId] = ()) -> bool:
     """Return True if a machine has this name in Kubernetes."""
-    names = {node.node.lower() for peer, node in view.nodes.items() if node.node and peer not in apart_from}
+    names = {node.node.lower() for peer, node in view.known.items() if node.node and peer not in apart_from}
     return node_name.lower() in names
 
 
@@ -75,7 +75,7 @@ def name_for_restore(view: View, decision: Decision, host_name: str) -> str | No
 
     The restore ends that master's role and its Node, so nothing is taken from it.
     """
-    offline = (node for peer, node in sorted(view.nodes.items()) if peer not in view.alive)
+    offline = (node for peer, node in sorted(view.known.items()) if peer not in view.alive)
     lost = next((node for node in offline if node.name == host_name and node.serves == decision.cluster_id), None)
     if lost is None or kubernetes_name(lost.node) != lost.node:
         return None
@@ -84,5 +84,5 @@ def name_for_restore(view: View, decision: Decision, host_name: str) -> str | No
 
 def has_lost_name(view: View, decision: Decision, durable: DurableState) -> bool:
     """Return True if a current master has this former master's node name, after a restore on a namesake."""
-    masters = (view.nodes[peer] for peer in roles.masters(view, decision) - {view.me} if peer in view.nodes)
+    masters = (view.known[peer] for peer in roles.masters(view, decision) - {view.me} if peer in view.known)
     return any(master.node == durable.node_name for master in masters)

@@ -174,7 +174,8 @@ async def _rollouts(call: Call) -> Response:
     fleet = await fleet_of(call.control)
     view = fleet.rollouts.view()
     inventories = fleet.inventory.machines()
-    sites = {each.peer: each.site for each in fleet.host.cluster_members()}
+    members = fleet.host.cluster_members()
+    sites = {each.peer: each.site for each in members}
     reports = fleet.host.cluster_entries("reports")
     machines = [
         {
@@ -198,17 +199,14 @@ async def _rollouts(call: Call) -> Response:
             "cluster": fleet.host.me.cluster,
             "machines": machines,
             # A command fails on a machine with an unknown key.
-            "addresses": {
-                str(each.peer): each.address for each in fleet.host.cluster_members() if each.peer in view.names
-            },
+            "addresses": {str(each.peer): each.address for each in members if each.peer in view.names},
             "rollouts": rollouts,
             "waiting": waiting,
             "skip_commands": skip_commands,
             "definition": fleet.definitions.with_kept_files().to_json(),
             "differences": [each.to_json() for each in fleet.definitions.differences()],
-            "successors": {
-                str(old): str(each.peer) for each in fleet.host.cluster_members() for old in each.predecessors
-            },
+            "away": [each.name for each in members if not fleet.host.is_member(each.peer)],
+            "successors": {str(old): str(each.peer) for each in members for old in each.predecessors},
         }
     )
 

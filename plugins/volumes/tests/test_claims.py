@@ -125,7 +125,7 @@ def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
     [
         (facts(None, is_enabled=False), False, "kairos volume enable"),
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "kairos volume restore default/db"),
-        (facts(volume=replace(VOLUME, is_stranded=True)), True, "has been offline for a day"),
+        (facts(volume=replace(VOLUME, is_stranded=True)), True, "its machine is gone"),
         (facts(None, volume=replace(VOLUME, machines="")), True, "no machine of Kairos is the Node node-1"),
         (facts(volume=replace(VOLUME, is_switching=True), ordered={VOLUME.uid}), False, "its pods are stopped"),
         (facts(volume=replace(VOLUME, is_switching=True)), True, "that no master continues"),

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
-from typing import Any
+from typing import TYPE_CHECKING, Any, cast
 
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.lifecycle.adapter import Sections
@@ -15,6 +16,15 @@ from kairos_testing.lifecycle.removals import keeps_or_names_backups
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.volume_recovery import make_room, require_recovered
 from kairos_testing.lifecycle.world import World
+from kairos_testing.lifecycle.years import DAY
+
+if TYPE_CHECKING:
+    from kairos_testing.virtual.lab import VirtualLab
+
+DAYS_UNTIL_REPAIR = (0, 0, 2, 30)
+
+CATCHING_UP = 90.0
+"""Seconds in which the agents notice what has expired, and take the backups that are due."""
 
 MAX_MACHINES = 4
 """Machines above which a step removes one before it adds one. Each makes every rollout longer."""
@@ -153,6 +163,15 @@ async def switch_off(world: World, *hosts: Host, loses_disk: bool = False) -> No
         return not any(each["alive"] for each in await world.members() if each["name"] in names)
 
     await world.until("the loss is noticed", is_noticed)
+
+
+async def lose(world: World, *hosts: Host, loses_disk: bool = False) -> None:
+    """Like `switch_off`. In virtual time, the operator often waits days or a month before the repair."""
+    await switch_off(world, *hosts, loses_disk=loses_disk)
+    if world.lab.is_virtual and (days := world.random.choice(DAYS_UNTIL_REPAIR)):
+        world.terminal.note(f"  {days} days pass")
+        await cast("VirtualLab", world.lab).pass_time(days * DAY, jump=days * DAY / 3)
+        await asyncio.sleep(CATCHING_UP)
 
 
 async def forget(world: World, host: Host) -> None:

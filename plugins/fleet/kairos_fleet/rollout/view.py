@@ -121,6 +121,8 @@ def remaining(view: View, order: Order) -> list[PeerId]:
     machines = [*planned, *late]
     if order.masters_first:
         machines = [*(peer for peer in planned if peer in view.masters), *sorted(view.masters), *machines]
+    if order.has_completed:  # the report of a master that is off expires after a day
+        machines = [peer for peer in machines if peer in view.alive or peer in view.states]
     return [peer for peer in dict.fromkeys(machines) if view.step(peer, order) is not Step.DONE]
 
 

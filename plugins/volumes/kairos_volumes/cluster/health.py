@@ -123,7 +123,7 @@ def _of_switching(it: Facts) -> Problem:
 
 def _of_stranded(it: Facts) -> Problem:
     volume = it.volume
-    cause = f"its machine has been offline for a day, or is no longer the Node {volume.node}"
+    cause = f"its machine is gone, or is no longer the Node {volume.node}"
     start = f"If {it.owner} is only off, switch it on. "
     if volume.mode == "no":
         remedy = Remedy(start, "If it is lost, go on with an empty directory: ", _restore(volume))
@@ -205,6 +205,8 @@ def _of_backups(it: Facts) -> Problem | None:
     since = "since it has moved" if "," in it.volume.machines else "yet"
     if report.time:
         since = time.strftime("since %Y-%m-%d %H:%M UTC", time.gmtime(report.time))
+    elif it.report is None and not it.is_online:  # the machine's report has expired
+        since = "of its latest data"
     if not it.is_recent:
         reason = ""
         remedy = again

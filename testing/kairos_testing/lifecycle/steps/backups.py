@@ -50,7 +50,7 @@ async def restore_elsewhere(world: World) -> None:
     masters = await world.masters()
     variant = world.random.choice(["they return", "they are dead", "one is reinstalled"])
     [target] = masters[:1] if variant == "one is reinstalled" else await membership.ensure_workers(world, 1)
-    await membership.switch_off(world, *masters, loses_disk=variant != "they return")
+    await membership.lose(world, *masters, loses_disk=variant != "they return")
     if variant == "one is reinstalled":
         version = world.model.version_after(backup)
         can_fetch = version in (world.model.definition.version, *world.model.sent)  # the lab has no downloads

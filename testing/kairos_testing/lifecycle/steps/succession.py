@@ -27,7 +27,7 @@ async def replace_all(world: World) -> None:
     with world.without_fault():
         for host in world.live:
             await _succeed(world, host)
-    if world.lab.is_virtual and not world.absent:  # after a day, the status would not list a machine that is off
+    if world.lab.is_virtual:
         masters = await world.masters()
         await cast("VirtualLab", world.lab).pass_time(2 * DAY, jump=DAY / 2)
         await require_masters(world, masters)

@@ -37,7 +37,7 @@ async def restore(world: World) -> None:
     arguments = [volume.backup, "--to", target.name]
     if world.random.random() < 0.5 and host in await world.workers():
         await make_room(world, host)
-        await membership.switch_off(world, host, loses_disk=True)
+        await membership.lose(world, host, loses_disk=True)
         world.lost.append(host)
         arguments = []
     else:  # the last write is in no backup, so only a named backup may replace it
