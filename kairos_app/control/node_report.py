@@ -35,6 +35,7 @@ from kairos_app.health.shared_findings import (
 )
 from kairos_app.health.summary import NETWORK, WATCH, as_warning, judge, judge_from_bridge, left_out
 from kairos_app.health.unnamed_sites import examine_sites
+from kairos_app.health.vpn_address import examine_vpn_address
 from kairos_app.load_balancer.failover import Failover
 from kairos_core.agent.agent import Node
 from kairos_core.cluster import datastore
@@ -400,7 +401,8 @@ class NodeReport:
         # Other machines report rejected arguments under this machine's name.
         name = facts.name_of(facts.view.me)
         rejected = [replace(each, subject=name) for each in restarts.examine()] if restarts else []
-        found = (*examine(facts), *of_machines, *rejected, *of_jobs)
+        missed = examine_vpn_address(self._reconciler.attachments.missed_address, name)
+        found = (*examine(facts), *of_machines, *rejected, *missed, *of_jobs)
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
         return (*found, *_findings_of(networks), *of_others)
 

@@ -296,8 +296,8 @@ def network_block(config: Config) -> P2P:
     """Return the `p2p` block of the configuration. Raises ConfigError if the block is missing."""
     if config.p2p is None:
         raise ConfigError(
-            "the configuration has no p2p block, so this machine belongs to no network. Set p2p.network_token; "
-            "to generate a file, run: kairos create-config"
+            "the configuration has no p2p block, so this machine belongs to no network. Copy that block, with "
+            "p2p.network_token, from another machine. Only for a new network, run: kairos create-config"
         )
     return config.p2p
 

@@ -66,7 +66,9 @@ _UNCOLONED = re.compile(r"[A-Za-z][\w-]{0,40}(:\S|\s*=|\s+\S)")
 _BY_HOST = (".mirrors", ".configs")
 """The ends of the paths below which each key is the name of a registry."""
 
-_ADVICE: Mapping[str, str] = {"p2p.network_token": " Generate one with: kairos generate-token"}
+_ADVICE: Mapping[str, str] = {
+    "p2p.network_token": " Copy it from another machine. Only for a new network, run: kairos generate-token"
+}
 
 _FORMS: Mapping[str, str] = {"p2p.proxy": "p2p: {proxy: {url: …}}"}
 """Blocks that people take for a single value, and the form that works."""

@@ -42,6 +42,10 @@ _EXTENDED = ("k3s", "k3s-agent", "kubevip", "p2p.vpn")
 """The blocks of the core to which a plugin adds keys."""
 
 
+MAX_DESCRIBED = 64
+"""Unknown keys for which a suggestion or a missing plugin is looked for. Each takes milliseconds."""
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class UnknownKey:
     """A key that no model reads. `problem` is the error that it causes, if any."""
@@ -196,10 +200,13 @@ def _checker(model: Model) -> TypeAdapter[Any]:
 
 
 def _unknown_keys(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
-    for block in blocks_of(sections):
-        node = root.at((block,))
-        if node is not None:
-            yield from _unknown_below(node, (block,), sections)
+    blocks = ((block, node) for block in blocks_of(sections) if (node := root.at((block,))) is not None)
+    found = (each for block, node in blocks for each in _unknown_below(node, (block,), sections))
+    for count, (node, path, known) in enumerate(sorted(found, key=lambda each: each[0].mark)):
+        if count < MAX_DESCRIBED:
+            yield _describe_unknown(node, path, known, sections)
+        else:
+            yield UnknownKey(path=dotted(path), problem=Problem(node.mark, dotted(path), " is an unknown key."))
 
 
 def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]:
@@ -218,14 +225,17 @@ def _missing_engines(root: YamlNode, sections: Sections) -> Iterator[UnknownKey]
             yield UnknownKey(path=block, problem=None)
 
 
-def _unknown_below(node: YamlNode, path: tuple[str, ...], sections: Sections) -> Iterator[UnknownKey]:
+def _unknown_below(
+    node: YamlNode, path: tuple[str, ...], sections: Sections
+) -> Iterator[tuple[YamlNode, tuple[str, ...], set[str]]]:
+    """Yield the value and the path of each unknown key, and the keys that its block accepts."""
     known = set(known_keys(path, sections))
     is_map = has_named_entries(path, sections)
     if not (known or is_map) or any(is_open(model) for model in models_at(path, sections)):
         return  # a map of any keys and values, such as `env`
     for key, child in node.children.items():
         if key not in known and not is_map:
-            yield _describe_unknown(child, (*path, key), known, sections)
+            yield child, (*path, key), known
             continue
         items = child.value if isinstance(child.value, list) else [child]
         for item in items:

@@ -40,6 +40,8 @@ _EDGEVPN_KEYS = ("otp", "room", "rendezvous", "mdns", "max_message_size")
 _SHORTEST = 100
 """Characters of the shortest text that can be a token; real tokens have hundreds."""
 
+_COPY_AGAIN = "Copy the whole token again, from another machine. Only for a new network, run: kairos generate-token"
+
 _NO_BASE64 = re.compile(r"\.+|[^A-Za-z0-9+/=]")
 _END_WITHIN = re.compile(r"={1,2}(?!=|\Z)|={3}")
 _AROUND = "<>,;'\"`“”„«»‘’"
@@ -128,8 +130,7 @@ def parse_token(text: str) -> Token:
     token = _token(_Part(document))
     if not _is_complete(token, document):
         raise ConfigError(
-            "the network token is incomplete: its end is missing, or a character was changed. Copy it again, "
-            "or create a new one with: kairos generate-token"
+            f"the network token is incomplete: its end is missing, or a character was changed. {_COPY_AGAIN}"
         )
     return token
 
@@ -193,10 +194,7 @@ class _Part:
         return self._values[name]
 
     def _refuse(self, name: str, reason: str) -> NoReturn:
-        raise ConfigError(
-            f"the network token is damaged: {self._path}{name}: {reason}. Copy the whole token again, "
-            "or create a new one with: kairos generate-token"
-        )
+        raise ConfigError(f"the network token is damaged: {self._path}{name}: {reason}. {_COPY_AGAIN}")
 
 
 def _token(part: _Part) -> Token:
@@ -253,21 +251,20 @@ def _digest(text: str) -> str:
 
 
 def _decode(text: str) -> dict[str, Any]:
-    advice = "Copy the whole token again, or create a new one with: kairos generate-token"
     token = compact(text)
     if not token:
-        raise ConfigError(f"the network token is empty. {advice}")
+        raise ConfigError(f"the network token is empty. {_COPY_AGAIN}")
     if len(token) > MAX_TOKEN:
-        raise ConfigError(f"the network token has {len(token)} characters, more than {MAX_TOKEN}. {advice}")
+        raise ConfigError(f"the network token has {len(token)} characters, more than {MAX_TOKEN}. {_COPY_AGAIN}")
     invalid = _NO_BASE64.search(token) or _END_WITHIN.search(token)
     if invalid is not None:
-        raise ConfigError(f"the network token {_cause(token, invalid)}. {advice}")
+        raise ConfigError(f"the network token {_cause(token, invalid)}. {_COPY_AGAIN}")
     try:
         raw = base64.b64decode(token, validate=True)
     except ValueError:
         raise ConfigError(
             f"the network token is incomplete: it has {len(token)} characters, and some are missing"
-            f"{_placeholder(token)}. {advice}"
+            f"{_placeholder(token)}. {_COPY_AGAIN}"
         ) from None
     try:
         # Read all scalars as strings, as Go does: a room named `yes` or `0123` stays a string.
@@ -275,13 +272,15 @@ def _decode(text: str) -> dict[str, Any]:
     except (yaml.YAMLError, ValueError, RecursionError):
         if raw.startswith((b"kairos:", b"otp:")):
             raise ConfigError(
-                f"the network token is incomplete: it starts correctly, but a part is missing or changed. {advice}"
+                f"the network token is incomplete: it starts correctly, but a part is missing or changed. {_COPY_AGAIN}"
             ) from None
-        raise ConfigError(f"the network token is invalid: its base64-decoded content is not YAML. {advice}") from None
+        raise ConfigError(
+            f"the network token is invalid: its base64-decoded content is not YAML. {_COPY_AGAIN}"
+        ) from None
     if not isinstance(document, dict):
-        raise ConfigError(f"the network token is invalid: its decoded content holds no settings. {advice}")
+        raise ConfigError(f"the network token is invalid: its decoded content holds no settings. {_COPY_AGAIN}")
     if next(iter(document), "") in ("kairos", "otp") and "max_message_size" not in document:
-        raise ConfigError(f"the network token is incomplete: its end is missing. {advice}")
+        raise ConfigError(f"the network token is incomplete: its end is missing. {_COPY_AGAIN}")
     return document
 
 

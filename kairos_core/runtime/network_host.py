@@ -51,6 +51,7 @@ class NodeNetworkHost(NetworkHost):
         self._callbacks = around
         self._is_lost = False
         self._is_static = False
+        self._wanted: IPv4Address | None = None  # the configured address
         self.is_outdated = False
         """True if the attachment must be renewed, keeping its address."""
 
@@ -108,7 +109,9 @@ class NodeNetworkHost(NetworkHost):
 
     async def lease(self, pool: IPv4Network, wanted: IPv4Address | None = None, *, guest: str = "") -> IPv4Address:
         self._leases.pool = pool
-        self._is_static = self._is_static if guest else wanted is not None
+        if not guest:
+            self._is_static = wanted is not None
+            self._wanted = wanted or self._wanted  # a network asks for any address if that one is taken
         await wait_until_set(self._driver.introduced, INTRODUCTION)  # the first sync shows the existing leases
         if not guest and not self._claimed(pool, guest):  # leases are not visible while pending approval
             await self._driver.admitted.wait()
@@ -172,8 +175,17 @@ class NodeNetworkHost(NetworkHost):
                 self.announce(self._announced)
 
     @property
+    def missed_address(self) -> IPv4Address | None:
+        """The configured address, if this node has leased another one, because that one was taken."""
+        is_missed = any(self._wanted and self._wanted in pool and self._wanted != own for pool, own in self._leased)
+        return self._wanted if is_missed else None
+
+    @property
     def must_move(self) -> bool:
-        """True if this node must give up its address for that of the machine that it replaces."""
+        """True if this node must give up its address for the configured one, or for that of a machine it replaces."""
+        missed = self.missed_address
+        if missed and missed not in {**self._leases.holders(), **self._leases.reserved(ALL_ADDRESSES)}:
+            return True
         return any(self._inherited(pool) not in (None, address) for pool, address in self._leased)
 
     def _inherited(self, pool: IPv4Network) -> IPv4Address | None:

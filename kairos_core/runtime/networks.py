@@ -42,6 +42,8 @@ class Attachments:
     """Chooses the LAN address again, based on the peers found. Call it before Kubernetes gets the address."""
     subnet: IPv4Network | None = None
     """The range of the VPN that `address` is in, if it is known."""
+    missed_address: IPv4Address | None = None
+    """The configured address in the VPN, while another machine has it."""
 
 
 class NetworkRunner:
@@ -134,6 +136,7 @@ class NetworkRunner:
                 address = attachment.node_ip
                 self.attachments.subnet = self._join_vpn(host, network, address)
             used = used.merged(attachment) if is_used else used
+        self.attachments.missed_address = host.missed_address
         lan = self.node_address.choose()
         if lan.node_ip is None and used.interface and used.node_ip:
             # Kubernetes uses the VPN. Its certificate keeps the last LAN address, because a change restarts it.

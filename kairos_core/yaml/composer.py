@@ -31,6 +31,8 @@ _TOO_DEEP = f"the file is nested deeper than {MAX_DEPTH} levels. Reduce the nest
 MAX_NODES = 100_000
 """Maximum values per file, with aliases expanded. Prevents the "billion laughs" attack of nested aliases."""
 
+MAX_CHARACTERS = 4 * MAX_TEXT
+"""Maximum characters that the aliases of one file repeat. Stops many aliases of one long text."""
 
 TYPOGRAPHIC_QUOTES = "typographic quotes are read as straight quotes"
 CHANGED_KEY = "the key has a typographic dash or an escaped underscore, which is read as - or _"
@@ -128,7 +130,8 @@ class _Frame:
         children = self.keys.values() if self.mapping else self.items
         weight = 1 + sum(child.weight for child in children)
         depth = 1 + max((child.depth for child in children), default=0)
-        return YamlNode(value, self.mark, None, weight, depth)
+        characters = sum(map(len, self.keys)) + sum(child.characters for child in children)
+        return YamlNode(value, self.mark, None, weight, depth, characters=characters)
 
 
 def _advice_for_two(first: YamlNode, second: YamlNode) -> str:
@@ -177,6 +180,7 @@ class _Composer:
         self._stack: list[_Frame] = []
         self._anchors: dict[str, YamlNode] = {}
         self._nodes = 0
+        self._repeated = 0  # characters
         self._second: Mark | None = None  # where another document starts
 
     def receive(self, event: yaml.Event) -> None:
@@ -226,7 +230,8 @@ class _Composer:
             return
         unquoted = not remark and (event.implicit[0] or event.tag in _RESOLVED_TAGS)
         remark = remark or _lost_start(event)
-        self._place(YamlNode(resolve(text) if unquoted else text, mark, text, remark=remark), event.anchor)
+        value = resolve(text) if unquoted else text
+        self._place(YamlNode(value, mark, text, remark=remark, characters=len(text)), event.anchor)
 
     @property
     def _awaits_key(self) -> bool:
@@ -246,12 +251,15 @@ class _Composer:
                 "Write the anchor first, or put text that starts with * in quotes."
             )
         self._count(mark, node.weight, node.depth)
+        self._repeated += node.characters
+        if self._repeated > MAX_CHARACTERS:
+            raise ConfigError(f"{mark}: the aliases repeat more than {MAX_CHARACTERS} characters. Use fewer aliases.")
         if self._awaits_key and node.text is not None:
             self._key(node.text, mark)
             return
         self._refuse_as_key(mark)
         # Errors should name the line of the alias, not of the anchor. The content is shared.
-        self._place(YamlNode(node.value, mark, node.text, node.weight, node.depth), None)
+        self._place(replace(node, mark=mark, remark=""), None)
 
     def _refuse_as_key(self, mark: Mark) -> None:
         if self._awaits_key:

@@ -41,6 +41,7 @@ class YamlNode:
     weight: int = field(default=1, repr=False)
     depth: int = field(default=1, repr=False)
     remark: str = ""
+    characters: int = field(default=0, repr=False)  # of all keys and values, with aliases expanded
 
     @property
     def children(self) -> dict[str, YamlNode]:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kairos_core.config import parse_config
+from kairos_core.config import parse, parse_config
 from kairos_core.errors import ConfigError
 
 
@@ -90,7 +90,8 @@ def test_the_error_for_a_missing_colon_suggests_the_colon(text: str) -> None:
 
 def test_the_error_for_a_missing_token_explains_how_to_generate_one() -> None:
     assert error("p2p: {role: worker}") == (
-        "a.yaml, line 1: p2p.network_token is missing. Generate one with: kairos generate-token"
+        "a.yaml, line 1: p2p.network_token is missing. Copy it from another machine. "
+        "Only for a new network, run: kairos generate-token"
     )
 
 
@@ -179,6 +180,8 @@ def test_an_invalid_file_gives_an_error_with_position_and_cause(text: str, sente
 def test_exponential_yaml_alias_expansion_is_rejected() -> None:
     laughs = ["a0: &a0 [ha, ha]"] + [f"a{n}: &a{n} [*a{n - 1}, *a{n - 1}]" for n in range(1, 40)]
     assert "more than 100000 values" in error("\n".join(laughs))
+    for repeated in ("x" * 100_000, f"[{{? {'x' * 100_000} : 1}}]"):
+        assert "the aliases repeat more than" in error(f"a: &a {repeated}\nb: [{'*a, ' * 100}]")
     deep = ["a0: &a0 [ha]"] + [f"a{n}: &a{n} [*a{n - 1}]" for n in range(1, 40)]
     assert "nested deeper than 32 levels" in error("\n".join(deep))
     merged = ["a0: &a0 {k0: 1}"] + [f"a{n}: &a{n} {{<<: *a{n - 1}, k{n}: 1}}" for n in range(1, 2000)]
@@ -187,3 +190,13 @@ def test_exponential_yaml_alias_expansion_is_rejected() -> None:
 
 def test_syntax_errors_of_several_files_are_reported_together() -> None:
     assert [line[:6] for line in error("a: [", "b: ]").splitlines()] == ["a.yaml", "b.yaml"]
+
+
+def test_only_the_first_of_many_unknown_keys_cost_a_suggestion(monkeypatch):
+    described = []
+    describe = parse._describe_unknown
+    monkeypatch.setattr(parse, "_describe_unknown", lambda *each: described.append(each) or describe(*each))
+    lines = error("p2p:\n  network_tokn: x\n" + "".join(f"  key{n}: 1\n" for n in range(1000))).splitlines()
+    assert any("did you mean network_token?" in each for each in lines)
+    assert lines[-1] == "and 997 more"
+    assert len(described) == parse.MAX_DESCRIBED

@@ -298,3 +298,17 @@ async def test_a_node_not_chosen_to_confirm_leases_reports_only_lasting_address_
             assert witness.peer.reads(HOLDERS, str(witness.id)) is None
             monkeypatch.setattr(leases_module, "LASTING_DISPUTE", 0.0)
             await site.world.until(lambda: witness.peer.reads(HOLDERS, str(witness.id)))
+
+
+async def test_a_machine_that_has_missed_its_configured_address_takes_it_once_its_holder_is_gone(site):
+    async with site.member("old") as old, site.member("new", old) as new:
+        await old.host.lease(POOL, FIRST)
+        await site.meet(old, new)
+        with pytest.raises(NetworkError, match="is held by"):
+            await new.host.lease(POOL, FIRST)
+        assert await new.host.lease(POOL) == SECOND
+        assert (new.host.missed_address, new.host.must_move) == (FIRST, False)
+
+        old.host.release(POOL, "")
+        await site.world.until(lambda: new.host.must_move)
+        assert await new.host.lease(POOL, FIRST) == FIRST

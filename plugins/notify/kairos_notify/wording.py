@@ -143,7 +143,8 @@ def _split(message: str) -> list[str]:
 def _good_news(problem: Problem, sample: Sample) -> list[str]:
     """Return a headline, and a line with the problem unless the headline implies it."""
     if problem.machine and problem.peer not in sample.machines:
-        return [f"{problem.machine} was removed from the cluster"]
+        has_namesake = any(each.name == problem.machine for each in sample.machines.values())
+        return [f"{problem.machine} was {'replaced' if has_namesake else 'removed from the cluster'}"]
     if problem.machine and problem.code == OFFLINE:
         return [f"{problem.machine} answers again"]
     if problem.code == CUT_OFF:

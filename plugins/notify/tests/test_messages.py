@@ -79,6 +79,12 @@ def test_late_good_news_says_when_the_problem_was():
     assert "lasted 45 min, and ended at 06:45 UTC (75 min ago)" in message.text
 
 
+@pytest.mark.parametrize(("name", "news"), [("node-3", "was replaced"), ("node-4", "was removed from the cluster")])
+def test_a_lost_machine_whose_name_another_has_taken_was_replaced(name, news):
+    sample = Sample(machines={"4": Machine(peer="4", name=name)})
+    assert message_of(Update(resolved=(Told(LOST),)), sample, ORIGIN).title == f"home: node-3 {news}"
+
+
 def test_a_subject_with_another_problem_is_not_called_ok():
     other = replace(SHOP, code="other")
     message = message_of(Update(resolved=(Told(SHOP),)), Sample(problems={other.key: other}), ORIGIN)

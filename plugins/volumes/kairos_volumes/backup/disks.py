@@ -9,6 +9,7 @@ import struct
 from collections.abc import Iterable
 from pathlib import Path
 
+from kairos_core.yaml.tree import printable
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.mounts import mounts_of
 from kairos_volumes.pods import mount_of
@@ -35,7 +36,7 @@ def require_disk(volume: Volume, last_mount: str, *, is_ordered: bool) -> str:
     if is_missing and not (is_ordered and any(directory.glob("*"))):
         raise MissingDirectoryError(f"its disk is no longer mounted at {last_mount}")
     if not directory.is_dir():
-        raise MissingDirectoryError(f"{volume.path} is missing, or is not a directory")
+        raise MissingDirectoryError(f"{printable(volume.path)} is missing, or is not a directory")
     return str(mount_of(directory).point)
 
 

@@ -16,6 +16,7 @@ from typing import Any
 
 from kairos_core import KairosError, Member, PeerId
 from kairos_core.crypto.seal import seal_for
+from kairos_core.yaml.tree import printable
 from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
@@ -105,7 +106,7 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
 
     Return False if another claim of the group was not ready, and needs one more backup of this one.
     """
-    with disk_errors(f"read {volume.path}"):
+    with disk_errors(f"read {printable(volume.path)}"):
         mount = await asyncio.to_thread(require_disk, volume, history.mount, is_ordered=bool(plan.order))
     failed: dict[PeerId, str] = {}
     while True:

@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import filterfalse
 from pathlib import PurePosixPath
 
+from kairos_core.yaml.tree import printable
 from kairos_sdk.kubernetes.workloads import Use
 from kairos_volumes.command_annotations import COMMAND
 from kairos_volumes.volume import Volume
@@ -67,7 +68,7 @@ def taken_paths(group: Sequence[Volume], places: Iterable[tuple[str, str, Collec
             volume = by_path.get(directory)
             if volume is not None and volume.name != name:
                 reason = f"{volume.claim} needs {volume.path}, and there the PersistentVolume {name} has {path}"
-                taken |= {node: reason for node in nodes if node != volume.node}
+                taken |= {node: printable(reason) for node in nodes if node != volume.node}
     return taken
 
 

@@ -26,6 +26,7 @@ from kairos_core import PeerId, ProtocolError
 from kairos_core.crypto.seal import unseal
 from kairos_core.host.damaged_files import read_json
 from kairos_core.host.threads import uninterrupted
+from kairos_core.yaml.tree import printable
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
@@ -208,7 +209,7 @@ class Target:
         is_owner = request.get("is_owner") is True
         if is_last:  # a refusal at the swap could leave some claims of a group replaced, and others not
             await require_stopped(order.path)
-            with disk_errors(f"read {order.path}"):
+            with disk_errors(f"read {printable(order.path)}"):
                 if not Replacement(order.path, order.id).is_ready():
                     return _GONE
         if order.action != orders.CHECK or (is_last and not is_owner):
@@ -264,7 +265,7 @@ class Target:
 
     async def _restore_files(self, order: Restore, record: Record, sources: list[PeerId]) -> None:
         async with self._opened(order, record, sources) as repository:
-            with disk_errors(f"restore {order.path}"):
+            with disk_errors(f"restore {printable(order.path)}"):
                 place = Replacement(order.path, order.id)
                 try:
                     await finish_in_thread(place.prepare)
@@ -293,7 +294,7 @@ class Target:
         state = self._saved(order.id).get("state")
         if state == KEPT:
             return _KEPT
-        with disk_errors(f"replace {order.path}"):
+        with disk_errors(f"replace {printable(order.path)}"):
             place = Replacement(order.path, order.id)
             if state == STAGED:
                 try:
@@ -348,7 +349,7 @@ async def _keep_directory(order: Restore) -> bool:
     """Return False if the backup is needed. Without one, create the directory if it is missing."""
     if order.record:
         return await asyncio.to_thread(has_files, Path(order.path))
-    with disk_errors(f"create {order.path}"):
+    with disk_errors(f"create {printable(order.path)}"):
         await asyncio.to_thread(provide_directory, Path(order.path))
     return True
 
