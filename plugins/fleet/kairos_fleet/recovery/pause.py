@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import secrets
 import threading
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from kairos_core import ControlError, KairosError, PeerId
 from kairos_core.crypto.seal import seal_for
-from kairos_core.ledger.entry import unpack
-from kairos_core.trust.signed_orders import GENERATION
 from kairos_fleet.pause_lease import CONTEXT, PREFIX, RENEWAL, Lease
 from kairos_fleet.recovery.choices import Cluster, Machine
 from kairos_fleet.recovery.session import SILENCE, Session, Source
@@ -109,7 +107,6 @@ class Pause:
         session = self._session
         if session.signer is None:
             return ""
-        draft = session.check()
-        order = session.signer.sign(GENERATION, draft["subject"], unpack(b64decode(draft["body"])))
+        order = session.signer.sign_draft(session.check())
         sealed = seal_for(PeerId.parse(self._master.peer), order.raw, CONTEXT, secrets.token_bytes(32))
         return b64encode(sealed).decode()

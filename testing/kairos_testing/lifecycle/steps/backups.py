@@ -41,7 +41,8 @@ async def restore_in_place(world: World) -> None:
     backup = await _any_backup(world)
     if world.random.random() < 0.3:
         await world.refuse("restore", world.random.choice(["--yes", "0badc0de"]), "--yes")
-    await restore(world, backup, world.random.choice(await world.masters()))
+    masters = await world.masters()
+    await restore(world, backup, world.random.choice(masters), former=masters)
 
 
 async def restore_elsewhere(world: World) -> None:
@@ -115,13 +116,27 @@ async def until_formed(world: World, hosts: Sequence[Host]) -> None:
         host.checked_starts = len(world.engine.starts(host.machine))
 
 
-async def restore(world: World, backup: Backup, target: Host, *options: str) -> None:
-    """Restore a backup by its id if a machine still has it, or else from its file."""
+async def restore(world: World, backup: Backup, target: Host, *options: str, former: Sequence[Host] = ()) -> None:
+    """Restore a backup by its id if a machine still has it, or else from its file. The `former` masters are online."""
+    has_fault = world.fault is not None
     listing = json.loads(await world.terminal.read("backup", "list", "--json") or "[]")
     listed = {each["id"] for each in listing if each["copies"]}
     source = backup.id if backup.id in listed and world.random.random() < 0.7 else str(backup.file)
     await perform(world, "restore", source, "--to", target.name, "--yes", *options, seconds=5, needs=[target])
-    await require_restored(world, backup, target)
+    await require_restored(world, backup, target, *await returning_masters(world, former, target, has_fault=has_fault))
+
+
+async def returning_masters(
+    world: World, former: Sequence[Host], target: Host, *, has_fault: bool = False
+) -> list[Host]:
+    """Return the `former` masters that a restore on one of them must have promoted again.
+
+    After a fault, the command may have been repeated while one of them was off.
+    """
+    others = sorted((each for each in former if each is not target and each.is_on), key=lambda each: each.name)
+    if others and has_fault and len(await world.masters()) == 1:
+        return []
+    return others if world.model.database else others[: len(others) - len(others) % 2]
 
 
 async def require_restored(world: World, backup: Backup, target: Host, *further: Host) -> None:

@@ -11,14 +11,18 @@ from kairos_testing.lifecycle.world import World
 
 
 async def move(world: World) -> None:
-    """The only master moves to a worker. Several masters first become one, by a restore."""
+    """The only master moves to a worker. Several masters first become one, by a restore without the others."""
     masters = await world.masters()
     if len(masters) > 1:
         fault = world.fault
         world.fault = None
         await world.refuse("cluster", "move-master", masters[0].name, "--yes")
         await back_up(world)
+        await membership.switch_off(world, *masters[1:])
         await restore(world, world.model.backups[-1], masters[0])
+        world.terminal.note(f"  {', '.join(host.name for host in masters[1:])}: switched on")
+        for host in masters[1:]:
+            await host.power_on()
         await check(world)
         world.fault = fault
     [target] = await membership.ensure_workers(world, 1)

@@ -275,9 +275,10 @@ async def _back_up_and_return(world: World, rollout: Rollout) -> None:
     name = await _back_up(world, rollout)
     await rollout.finish()
     await check(world)
-    master = world.random.choice(await world.masters())
+    masters = await world.masters()
+    master = world.random.choice(masters)
     await world.terminal.run(*_restore_words(world, rollout.before, name, master))
-    await backups.require_masters(world, [master])
+    await backups.require_masters(world, [master, *await backups.returning_masters(world, masters, master)])
 
     async def side() -> Contents | None:
         process = world.engine.running(master.machine)
@@ -297,14 +298,15 @@ async def _restore(world: World, rollout: Rollout) -> None:
     await backups.back_up(world)
     backup = world.model.backups[-1]
     await create_object(world)
-    master = world.random.choice(await world.masters())
+    masters = await world.masters()
+    master = world.random.choice(masters)
     await rollout.begin()
     words = _restore_words(world, backup.contents, backup.id, master)
     await rollout.overlap(*words, warns_for=world.live, has_dry_run=True)
     rollout.is_over = True
     world.model.restore(backup.contents)
     world.model.sent.discard(rollout.change.result.version)  # its files may not have arrived
-    await backups.require_masters(world, [master])
+    await backups.require_masters(world, [master, *await backups.returning_masters(world, masters, master)])
 
 
 def _restore_words(world: World, contents: Contents, name: str, master: Host) -> tuple[str, ...]:

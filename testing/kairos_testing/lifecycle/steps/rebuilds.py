@@ -140,10 +140,13 @@ async def fill_copy(world: World) -> Copy:
 
 async def _restore_in_place(world: World, copy: Copy) -> None:
     written = volumes.write_number(world, copy.claim, copy.host)
-    target = world.random.choice(await world.masters())
+    masters = await world.masters()
+    target = world.random.choice(masters)
+    has_fault = world.fault is not None
     copy = replace(copy, choice=["--backup", copy.backup.id])  # without it, a running cluster keeps its objects
     await perform(world, *copy.command(target), seconds=15, needs=world.live)
-    await backups.require_restored(world, copy.backup, target)
+    further = await backups.returning_masters(world, masters, target, has_fault=has_fault)
+    await backups.require_restored(world, copy.backup, target, *further)
     await volumes.require_data(world, copy.claim, written)
 
 
