@@ -99,6 +99,8 @@ class VolumesJob(Job):
             from kairos_volumes.offsite.report import offsite_findings  # noqa: PLC0415 - most agents never need it
 
             findings += offsite_findings(self._running[0])
+        if not findings and self._count("recent") < self._count("count"):
+            return [Finding("volumes", Severity.NOTE, self.facts()["volumes"], _LIST, code="volume-backups-pending")]
         return findings or [Finding(check, Severity.OK, text) for check, text in self.facts().items()]
 
     def facts(self) -> Mapping[str, str]:

@@ -40,6 +40,13 @@ def test_the_doctor_confirms_good_backups_and_is_silent_without_volumes(monkeypa
     assert job.examine() == [Finding("volumes", Severity.OK, "2 of 2 have a recent backup")]
 
 
+def test_the_doctor_does_not_confirm_backups_before_they_exist(monkeypatch):
+    job = VolumesJob()
+    monkeypatch.setattr(job, "_health", lambda: {"count": 2, "recent": 0, "problems": [], "more": 0})
+    [finding] = job.examine()
+    assert (finding.verdict, finding.message) == (Severity.NOTE, "0 of 2 have a recent backup")
+
+
 def test_a_late_backup_keeps_its_code_and_subject_while_its_reason_changes(monkeypatch):
     volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="peer")
     offline = facts_of(volume, None, None, members=(), is_enabled=True, known_for=999, unix_now=0)

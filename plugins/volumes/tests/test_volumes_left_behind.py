@@ -5,6 +5,8 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.cli import volumes_left_behind
+from kairos_volumes.cluster.health import facts_of, problem_of
+from kairos_volumes.volume import Volume
 
 from kairos_core.interfaces.loss import Loss
 from plugins.volumes.tests.records import signed_record
@@ -55,3 +57,13 @@ def test_the_other_kinds_of_volumes_have_their_own_results(plan):
     assert "an empty directory" in plan([], {"mode": "no"})
     assert "it is not restored" in plan(["holder"], {"is_shared": True}, will_restore=True)
     assert "--from DESTINATION" in plan([], outside=[RECORD.claim])
+
+
+@pytest.mark.parametrize(("mode", "has_backup"), [("", True), ("", False), ("no", True)])
+def test_after_the_removal_the_advice_is_not_to_switch_the_machine_on(mode, has_backup):
+    volume = Volume(claim="shop/db", uid="1", name="pv-1", node="two", machines="gone", mode=mode, is_stranded=True)
+    cluster = {"members": (), "is_enabled": True, "known_for": 0, "unix_now": 0}
+    problem = problem_of(facts_of(volume, None, None, is_removed=True, was_never_backed_up=not has_backup, **cluster))
+    assert problem.reason.endswith("its machine two was removed")
+    assert "switch" not in problem.remedy.lower()
+    assert problem.commands == (["kairos volume restore shop/db"] if has_backup else [])

@@ -69,6 +69,10 @@ class Facts:
     """The claims whose copy outside the cluster is current."""
     offline: str = ""
     """The result of `offline_holders`."""
+    is_removed: bool = False
+    """True if its machine is no member, and its Node is deleted."""
+    was_never_backed_up: bool = False
+    """True if its machine's last report has said so. The reports of a removed machine are hidden."""
 
     @property
     def copies(self) -> list[str]:
@@ -123,6 +127,8 @@ def _of_switching(it: Facts) -> Problem:
 
 def _of_stranded(it: Facts) -> Problem:
     volume = it.volume
+    if it.is_removed:
+        return _of_removed_machine(it)
     cause = f"its machine is gone, or is no longer the Node {volume.node}"
     start = f"If {it.owner} is only off, switch it on. "
     if volume.mode == "no":
@@ -134,6 +140,22 @@ def _of_stranded(it: Facts) -> Problem:
     reinstalled = Remedy("If it was reinstalled and still has the files, run `", keep, "`. ")
     remedy = Remedy(start, reinstalled, restore_if("the files are lost", volume.claim))
     return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code=finding_kinds.STRANDED.code)
+
+
+def _of_removed_machine(it: Facts) -> Problem:
+    """A removed machine does not come back if it is switched on."""
+    volume = it.volume
+    code = finding_kinds.STRANDED.code
+    cause = f"its machine {it.owner} was removed"
+    if volume.mode == "no":
+        remedy = Remedy("go on with an empty directory: ", _restore(volume))
+        return Problem(False, f"is stranded, and is excluded from backups: {cause}", remedy, code=code)
+    anew = "delete the claim and create it again, which gives an empty volume"
+    if it.was_never_backed_up:
+        advice = f"copy its files from that machine's disk if you can. Then {anew}"
+        return Problem(it.is_enabled, f"is stranded, and has no backup: {cause}", advice, code=code)
+    remedy = Remedy(f"Without a backup, {anew}. ", restore_if("it has one", volume.claim))
+    return Problem(it.is_enabled, f"is stranded: {cause}", remedy, code=code)
 
 
 def _of_setup(it: Facts) -> Problem | None:

@@ -59,6 +59,7 @@ class Summary:
         self._counts: dict[str, Counter[str]] = {}
         self._rows: dict[str, list[Any]] = {}
         self._worst: list[Any] | None = None
+        self._never_backed_up: dict[str, tuple[str, str]] = {}  # the claim's UID, and its only machine
 
     def update(self, *, is_enabled: bool, has_time_passed: bool = False) -> None:
         """Take in the changes of the inventory and the ledger. If time has passed, any backup may have become late."""
@@ -91,7 +92,16 @@ class Summary:
         machine = self._machines.get(volume.owner, _NO_MACHINE)
         report = machine.reports.get(report_key(volume.uid))
         known_for = time.monotonic() - since
-        return facts_of(volume, machine.member, report, known_for=known_for, unix_now=time.time(), **self._shared)
+        return facts_of(
+            volume,
+            machine.member,
+            report,
+            known_for=known_for,
+            unix_now=time.time(),
+            is_removed=machine.member is None and self._inventory.lacks_node(volume.node),
+            was_never_backed_up=self._never_backed_up.get(claim) == (volume.uid, volume.machines),
+            **self._shared,
+        )
 
     @property
     def version(self) -> str:
@@ -148,8 +158,21 @@ class Summary:
                 keys = (key for key in {*old.reports, *new.reports} if old.reports.get(key) != new.reports.get(key))
                 yield from filter(None, (self._claims_by_key.get((owner, key)) for key in keys))
 
+    def _note_backups(self, claim: str, facts: Facts | None) -> None:
+        """Remember that a volume has no backup, for the time after the removal of its machine."""
+        if facts is None:
+            self._never_backed_up.pop(claim, None)
+        elif facts.report is not None:
+            volume = facts.volume
+            if facts.report.time or facts.report.missing or volume.machines != volume.owner:
+                self._never_backed_up.pop(claim, None)
+            else:
+                self._never_backed_up[claim] = volume.uid, volume.machines
+
     def _judge(self, claim: str) -> None:
-        entry = (summarize([self.facts(claim)]) if claim in self._known else None) or {}
+        facts = self.facts(claim) if claim in self._known else None
+        self._note_backups(claim, facts)
+        entry = (summarize([facts]) if facts else None) or {}
         rows = [
             [*row, details] for row, details in zip(entry.get("problems", ()), entry.get("details", ()), strict=True)
         ]
