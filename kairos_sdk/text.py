@@ -34,6 +34,11 @@ def format_age(seconds: float) -> str:
     return f"{seconds // 3600:.0f} h ago" if seconds < 2 * 86400 else f"{seconds // 86400:.0f} days ago"
 
 
+def without_ages(text: str) -> str:
+    """Remove the results of `format_age`, so that a text does not change as time passes."""
+    return re.sub(r"(less than a minute|\d+ (min|h|days)) ago", "", text)
+
+
 def has_login(url: str) -> bool:
     """Return True if a URL has a user or a password. Refuse such a URL if a message or a log could name it."""
     return bool(_LOGIN.match(url))

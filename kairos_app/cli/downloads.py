@@ -6,7 +6,7 @@ import time
 
 import click
 
-from kairos_app.cli.progress import Progress
+from kairos_app.cli.progress import Progress, as_progress
 from kairos_sdk.transfers.meter import REFRESH, TransferMeter
 from kairos_sdk.transfers.watch import TransferState
 
@@ -27,5 +27,5 @@ class DownloadPrinter:
 
 def announce_download(url: str) -> DownloadPrinter:
     """Print that a download begins, and return the printer of its progress."""
-    click.echo(f"Downloading {url}", err=True)
+    click.echo(as_progress(f"Downloading {url}"), err=True)
     return DownloadPrinter()

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import KW_ONLY, dataclass
+from typing import Any
 
 MAX_VALUE = 1000
 """Characters in the value of a parameter."""
@@ -45,10 +46,14 @@ class DashboardAction:
 
     `command` is the fixed part of the command line. In it, `{config}` stands for the cloud-config file.
 
-    - `has_plan`: the command has `--dry-run` and `--yes`. The dashboard shows the dry run as its confirmation.
-    - `checks_plan`: the bridge omits `--yes`, and confirms only if the command prints the same plan as its dry run.
+    - `has_plan`: the command has `--dry-run` and `--yes`. The dashboard shows the dry run as its confirmation. The
+      bridge then repeats the dry run, and starts the command only if the plan is the same.
+    - `checks_plan`: the bridge also omits `--yes`, and confirms only if the command itself prints that plan.
     - `needs_key`: the command does not work in a network without an operator key.
     - `is_read_only`: the bridge stops the command when the page closes. Other commands run to their end.
+    - `follow`: for a command that can succeed before its work is done. It gets a function that reads a path of the API,
+      such as `get("machines")`, and the user's values. It yields what it waits for, and is resumed every second until
+      it returns. It raises KairosError if the work fails.
     """
 
     name: str
@@ -59,6 +64,7 @@ class DashboardAction:
     checks_plan: bool = False
     needs_key: bool = False
     is_read_only: bool = False
+    follow: Callable[[Callable[..., Any], Mapping[str, str]], Iterator[str]] | None = None
 
     def arguments(self, values: Mapping[str, object], config: str = "") -> list[str]:
         """Return the arguments of `kairos` for the user's values. Raises ValueError for an invalid or unknown value."""

@@ -6,8 +6,9 @@ import json
 import signal
 import socket
 import subprocess
+import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import Any
@@ -19,11 +20,11 @@ from click.testing import CliRunner
 from kairos_app.api import sessions
 from kairos_app.api.agent_address import Endpoint
 from kairos_app.api.socket_owner import socket_owner
-from kairos_app.builtin.dashboard import command_run
+from kairos_app.builtin.dashboard import action_run, actions, command_run
 from kairos_app.builtin.dashboard.command import dashboard
 from kairos_app.cli import kairos
 from kairos_app.cli.operator_key import format_phrase
-from kairos_core import ActionParameter, DashboardAction, Identity
+from kairos_core import ActionParameter, ControlError, DashboardAction, Finding, Identity, Severity
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.jobs import FakeJobHost
 from kairos_testing.served import ServedNode
@@ -31,13 +32,34 @@ from kairos_testing.served import ServedNode
 pytestmark = pytest.mark.integration
 
 INSTALLED = {each.name: each for offer in load_plugins().offers("actions").values() for each in offer.create()}
+
+
+def follow_value(get: Callable[..., Any], values: Mapping[str, str]) -> Iterator[str]:
+    while str(get("ledger", "values", values["key"])["value"]) == values["value"]:
+        yield f"still {values['value']}"
+    raise ControlError("another value has won")
+
+
+ENTRY = (ActionParameter("key"), ActionParameter("value", ".+"))
 ADDED = (
-    DashboardAction("put", "ledger set values", (ActionParameter("key"), ActionParameter("value", ".+"))),
+    DashboardAction("put-and-follow", "ledger set values", ENTRY, follow=follow_value),
+    DashboardAction("planned", "planned", has_plan=True),
+    DashboardAction("put", "ledger set values", ENTRY),
     DashboardAction("follow", "ledger watch", is_read_only=True),
     DashboardAction("ask", "cluster new-generation", checks_plan=True),
 )
 PUT = {"arguments": {"key": "colour", "value": "1"}}
+NOBODY = {"arguments": {"node": "nobody", "role": "worker"}, "dry_run": True}
 SEED = b"o" * 32
+
+PLANNED = """
+import os, sys
+from kairos_app.cli.progress import as_progress
+print(as_progress(f"waiting in the process {os.getpid()}"))
+print(open(sys.argv[1]).read())
+if "--dry-run" not in sys.argv:
+    print("done")
+"""
 
 
 class Bridge:
@@ -72,6 +94,9 @@ class Bridge:
             events = list(stream)
         return events[-1]["exit"], [line for event in events for line in event.get("lines", ())]
 
+    def runs(self) -> list[dict[str, str]]:
+        return self.ask("GET", "runs", self.token).json["runs"]
+
     def children(self) -> list[Path]:
         """Return the processes that were started for this bridge."""
         found = []
@@ -89,6 +114,16 @@ def bridge(agent: ServedNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -
     return Bridge(agent, tmp_path)
 
 
+@pytest.fixture
+def planned(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Replaces `kairos` with a program whose plan is the text of the returned file."""
+    plan = tmp_path / "plan"
+    program = (sys.executable, "-c", PLANNED, str(plan))
+    start = command_run.child_process
+    monkeypatch.setattr(command_run, "child_process", lambda *words, **options: start(*program, *words, **options))
+    return plan
+
+
 def until(holds: Callable[[], object]) -> None:
     deadline = time.monotonic() + 60
     while not holds():
@@ -103,7 +138,7 @@ def test_a_signed_in_browser_runs_the_real_command_without_a_shell(bridge: Bridg
 
 
 def test_the_page_receives_the_error_and_the_exit_code_of_a_failed_command(bridge: Bridge) -> None:
-    code, lines = bridge.run("set-role", {"arguments": {"node": "nobody", "role": "worker"}})
+    code, lines = bridge.run("set-role", NOBODY)
     assert (code, "nobody" in lines[-1]) == (1, True)
 
 
@@ -203,23 +238,23 @@ def test_closing_the_page_stops_a_read_only_command_but_not_a_change(bridge: Bri
 
 
 def test_the_number_of_running_commands_is_limited(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(command_run, "MAX_RUNNING", 1)
+    monkeypatch.setattr(actions, "MAX_RUNNING", 1)
     with ExitStack() as stack:
         next(stack.enter_context(bridge.start("follow", {})))
-        assert bridge.run("put", PUT) == (1, ["The dashboard already runs 1 commands. Close a log, and try again."])
+        assert bridge.ask("POST", "actions/put", bridge.token, PUT).code == "busy"
     until(lambda: not bridge.children())
 
 
 def test_the_output_of_a_command_is_limited(bridge: Bridge, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_run, "MAX_LINE", 5)
     monkeypatch.setattr(command_run, "MAX_OUTPUT", 1)
-    code, lines = bridge.run("set-role", {"arguments": {"node": "nobody", "role": "worker"}})
+    code, lines = bridge.run("set-role", NOBODY)
     assert (code, lines[0], "the rest is not shown" in lines[-1]) == (1, "Error", True)
 
 
 @pytest.mark.parametrize("handler", [signal.default_int_handler, signal.SIG_IGN], ids=["SIGINT", "SIGKILL"])
 def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pytest.MonkeyPatch, handler) -> None:
-    monkeypatch.setattr(command_run, "TIME_LIMIT", 0.2)
+    monkeypatch.setattr(action_run, "TIME_LIMIT", 0.2)
     previous = signal.signal(signal.SIGINT, handler)  # the command inherits an ignored signal
     try:
         code, lines = bridge.run("follow", {})
@@ -233,11 +268,60 @@ def test_a_confirmation_prompt_is_declined_if_the_changes_differ_from_the_previe
     assert (code, any("The plan differs" in line for line in lines)) == (1, True), lines
 
 
+def test_a_confirmed_plan_may_differ_in_ages_and_progress_but_in_nothing_else(bridge: Bridge, planned: Path) -> None:
+    planned.write_text("restore the backup a1 (1 min ago)")
+    with bridge.start("planned", {"dry_run": True}) as events:
+        confirmed = {"plan": list(events)[-1]["plan"]}
+    planned.write_text("restore the backup b2 (1 min ago)")
+    code, lines = bridge.run("planned", confirmed)
+    assert (code, "done" in lines, "The plan differs" in lines[-1]) == (1, False, True)
+    planned.write_text("restore the backup a1 (2 min ago)")
+    assert bridge.run("planned", confirmed)[1][-1] == "done"
+    assert [each["state"] for each in bridge.runs()] == ["outdated", "finished"]
+
+
+def test_a_run_waits_for_the_work_of_its_command_and_stays_until_it_is_dismissed(bridge: Bridge) -> None:
+    with bridge.start("put-and-follow", {**PUT, "id": "one", "title": "Paint it"}):
+        pass
+    until(lambda: bridge.runs() == [{"id": "one", "title": "Paint it", "state": "waiting", "message": "still 1"}])
+    assert bridge.ask("POST", "actions/put", bridge.token, {**PUT, "id": "one"}).code == "exists"
+    assert bridge.ask("GET", "runs", bridge.node.token).json == {"is_signed_in": False, "runs": []}
+    assert bridge.ask("GET", "runs/one", bridge.node.token).status == 404
+
+    bridge.ask("PUT", "ledger/values/colour", bridge.token, 2)
+    until(lambda: bridge.runs()[0]["state"] == "failed")
+    assert b"Error: another value has won" in bridge.ask("GET", "runs/one", bridge.token).body
+    assert bridge.ask("DELETE", "runs/one", bridge.token).status == 200
+    assert bridge.runs() == []
+
+
+def test_a_failure_on_a_bridge_that_is_cut_off_has_an_unknown_result(bridge: Bridge) -> None:
+    bridge.run("ask", {"plan": "another plan"})
+    bridge.run("backup", {})
+    bridge.node.control.change(verdict=Finding("cable", Severity.WRONG, "this machine is cut off"))
+    bridge.run("backup", {})
+    assert [each["state"] for each in bridge.runs()] == ["outdated", "failed", "unknown"]
+
+
 @pytest.mark.parametrize("action", INSTALLED.values(), ids=INSTALLED)
-def test_each_action_names_an_existing_command_and_existing_options(action: DashboardAction) -> None:
+def test_no_action_skips_its_plan_or_the_wait_for_its_result(action: DashboardAction) -> None:
+    options = {name for each in find_command(action)[0].params for name in each.opts}
+    assert "--no-wait" not in action.command
+    has_dry_run = "--dry-run" in options and action.name != "add-machine"  # that of `deploy` is only for adoptions
+    assert action.has_plan == has_dry_run
+
+
+def find_command(action: DashboardAction) -> tuple[click.Command, list[str]]:
+    """Return an action's command, and its fixed arguments."""
     command, words = kairos, action.command.split()
     while isinstance(command, click.Group):
         command = command.get_command(click.Context(command), words.pop(0))
+    return command, words
+
+
+@pytest.mark.parametrize("action", INSTALLED.values(), ids=INSTALLED)
+def test_each_action_names_an_existing_command_and_existing_options(action: DashboardAction) -> None:
+    command, words = find_command(action)
     for each in action.parameters:
         words += map(each.template.format, each.pattern.split("|") if each.template == "--{}" else ["x"])
     used = {word.partition("=")[0] for word in words + ["--dry-run", "--yes"] * action.has_plan if word[0] == "-"}

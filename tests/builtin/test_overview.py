@@ -10,6 +10,7 @@ import pytest
 
 from kairos_app.builtin.dashboard import overview_feed
 from kairos_app.builtin.dashboard.overview import CABLE, WATCH, overview
+from kairos_app.builtin.dashboard.overview_feed import SETTLE_TIME, AlarmDelay
 from kairos_app.health import summary
 from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_testing.control import FakeControl, fake_machine
@@ -133,3 +134,22 @@ def test_a_restore_is_offered_only_if_a_finding_has_that_command(remedy: str, *,
     control.change(machines=())
     control.findings = (Finding("first master", Severity.WRONG, "it is gone", remedy, code="first-master-offline"),)
     assert overview(control)["offers"]["restore"] is is_offered
+
+
+def test_a_machine_that_is_cut_off_shows_no_finding_about_the_cluster() -> None:
+    control = FakeControl()
+    control.change(verdict=Finding(CABLE, Severity.WRONG, "this machine is cut off", "check its cable"))
+    control.findings = (Finding("backups", Severity.WRONG, "the newest backup has no copy"),)
+    assert [each["advice"] for each in overview(control)["todo"]] == ["check its cable"]
+
+
+def test_a_bridge_blames_a_machine_only_when_no_further_one_has_stopped_answering() -> None:
+    def shown(*states: str) -> dict:
+        machines = {str(number): {"state": state} for number, state in enumerate(states)}
+        return {"me": {"kind": "operator"}, "machines": machines, "todo": ["restore"], "offers": {"restore": True}}
+
+    delay = AlarmDelay()
+    assert delay.apply(shown("silent", "ready", "ready"), 0)["todo"], "it was offline before the page was opened"
+    held = delay.apply(shown("silent", "silent", "ready"), 1)
+    assert (held["todo"], held["offers"]["restore"]) == ([], False)
+    assert delay.apply(shown("silent", "silent", "ready"), 1 + SETTLE_TIME)["todo"]

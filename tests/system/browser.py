@@ -22,7 +22,8 @@ DEADLINE = 180.0
 
 URL, TOKEN = "http://127.0.0.1:8080/", "/run/kairos/api.token"
 DESKTOP, PHONE = {"width": 1280, "height": 900}, {"width": 390, "height": 844}
-FAILURE = "#dialog .status[data-tone=wrong]"
+STATUS = "#dialog .status"
+FAILURE = f"{STATUS}[data-tone=wrong]"
 
 OVERLAPPING_LABELS = """async () => {
   await new Promise((done) => requestAnimationFrame(() => requestAnimationFrame(done)));
@@ -98,9 +99,14 @@ class Operator:
         await self.inspect(f"{name}-plan")
         assert not await self.page.locator(FAILURE).count(), await self.page.inner_text("#dialog")
         await self.click(label)
-        await self.page.locator(f"#dialog .status[data-tone=well], {FAILURE}").wait_for()
-        assert not await self.page.locator(FAILURE).count(), await self.page.inner_text("#dialog")
+        return await self.await_success(name)
+
+    async def await_success(self, name: str) -> str:
+        """Wait until the action in the open dialog has succeeded, close the dialog, and return the action's output."""
+        await self.page.get_by_role("log", name="Output").wait_for()
+        await self.page.locator(f"{STATUS}[data-tone=well], {FAILURE}, #dialog .warn").first.wait_for()
         await self.inspect(f"{name}-output", "dark")
+        assert await self.page.locator(STATUS).all_inner_texts() == ["Finished."], await self.page.inner_text("#dialog")
         output = await self.page.get_by_role("log").inner_text()
         await self.click("Done")
         return output
@@ -124,18 +130,28 @@ class Operator:
         backup = re.search(r"Backup ([\w-]+)", output)[1]
         await self.page.locator(f"#backups li[data-id='{backup}']").wait_for()
 
-    async def follow_restart(self, node: str) -> None:
+    async def add_phone(self, name: str) -> None:
+        """Accept the offered name, which must be `name`, and leave the dialog with the QR code open."""
+        await self.click("Add a phone", "Continue", "Create the QR code")
+        await self.sees(f"^{name} may join$", "#dialog-title")
+
+    async def dismiss_notice(self) -> None:
+        await self.page.locator("#notice").get_by_role("button", name="Dismiss").click()
+
+    async def plan_restart(self, node: str, target: str) -> None:
         await self.click(node, "Restart…")
-        await self.page.get_by_role("combobox").select_option(label="Kubernetes")
+        await self.page.get_by_role("combobox").select_option(label=target)
         await self.click("Continue")
         await self.sees(node, "[aria-label=Plan]")
-        await self.confirm("Restart", "restart")
+
+    async def follow_restart(self, node: str) -> None:
+        await self.plan_restart(node, "Kubernetes")
+        assert "The rollout is complete." in await self.confirm("Restart", "restart")
         await self.sees("Restart Kubernetes", "#rollout-title")
-        await self.inspect("rollout")
         await self.sees("complete · 1 of 1 done", "#rollout")
         await self.sees(f"^{node} done$", "#rollout li")
         await self.inspect("rollout-complete")
-        await self.click("Dismiss")
+        await self.page.locator("#rollout").get_by_role("button", name="Dismiss").click()
 
     async def remove(self, node: str) -> None:
         await self.click(node, "Remove…")
@@ -165,6 +181,6 @@ async def open_browser(laptop: Machine, directory: Path) -> AsyncIterator[Operat
         try:
             yield Operator(laptop, page, Path(os.environ.get("KAIROS_SHOTS", directory)))
         finally:
-            texts = await page.locator(".summary-text, #rollout:visible, #dialog").all_inner_texts()
+            texts = await page.locator(".summary-text, #rollout:visible, #notice, #dialog").all_inner_texts()
             print("last dashboard message:", *" ".join(texts).split(), *errors)
     assert errors == []

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
+import secrets
 from collections.abc import Mapping
 from weakref import WeakKeyDictionary
 
@@ -11,10 +11,20 @@ from starlette.responses import Response
 
 from kairos_app.api.route import Call, Refusal, json_response, read_body
 from kairos_app.api.sse import EventStream
-from kairos_app.builtin.dashboard.command_run import CommandRun
+from kairos_app.builtin.dashboard.action_run import ActionRun, Request, State
+from kairos_app.builtin.dashboard.overview import CABLE
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.control.interface import Control
 from kairos_core import ConfigError, DashboardAction, JobHost
+
+MAX_RUNNING = 8
+"""Commands that run at the same time."""
+
+MAX_KEPT = 20
+"""Results that stay until the user dismisses them. A further one replaces the oldest."""
+
+MAX_TITLE = 200
+"""Characters that are kept of a run's title."""
 
 _REASONS = {
     "agent": ("This page is served by an agent. Only the dashboard of `kairos bridge` can run commands.", ""),
@@ -24,7 +34,7 @@ _REASONS = {
 }
 """The message and the suggested command for each reason why a client cannot run actions."""
 
-_running: WeakKeyDictionary[Control, set[asyncio.Task[None]]] = WeakKeyDictionary()
+_runs: WeakKeyDictionary[Control, dict[str, ActionRun]] = WeakKeyDictionary()
 
 
 async def list_actions(call: Call) -> Response:
@@ -38,15 +48,64 @@ async def list_actions(call: Call) -> Response:
 
 
 async def run_action(call: Call) -> EventStream:
-    """Run an action or its dry run, and stream the output. Raises Refusal."""
+    """Start an action or its dry run, and stream the output. Raises Refusal."""
     if reason := _obstacle(call):
         raise Refusal(403, reason, _REASONS[reason][0], command=_REASONS[reason][1] or None)
     name = call.parameters["name"]
-    host = call.control.job_host()
-    body = read_body(call)
-    action = _offered(call.control).get(name)
+    control = call.control
+    host = control.job_host()
+    action = _offered(control).get(name)
     if action is None or host is None:
         raise Refusal(404, "not_found", f"this bridge has no action {name[:40]!a}")
+    request = _read_request(call, action, host)
+    runs = _runs.setdefault(control, {})
+    if request.id in runs:
+        raise Refusal(409, "exists", "this action has already started")
+    if sum(each.state is State.RUNNING for each in runs.values()) >= MAX_RUNNING:
+        raise Refusal(409, "busy", f"the dashboard already runs {MAX_RUNNING} commands", "close a log, and try again")
+    ended = [each.request.id for each in runs.values() if each.task.done()]
+    for old in ended[:-MAX_KEPT]:
+        del runs[old]
+    run = runs[request.id] = ActionRun(request, host.api_socket, lambda: control.status().verdict.check != CABLE)
+    if request.is_read_only:
+        run.task.add_done_callback(lambda _: runs.pop(request.id, None))
+    return EventStream(run.events(), call.stopping)
+
+
+async def list_runs(call: Call) -> Response:
+    """Return whether the client is signed in, and if so, the changes that have started and are not dismissed."""
+    runs = [each.describe() for each in _visible_runs(call).values()]
+    return json_response({"is_signed_in": call.is_signed_in, "runs": runs})
+
+
+async def follow_run(call: Call) -> EventStream:
+    """Stream the output of a run from its start. Raises Refusal."""
+    return EventStream(_find_run(call).events(), call.stopping)
+
+
+async def dismiss_run(call: Call) -> Response:
+    """Forget a run whose command has ended. Raises Refusal."""
+    run = _find_run(call)
+    if run.state is State.RUNNING:
+        raise Refusal(409, "busy", "the action is still running")
+    run.task.cancel()
+    del _runs[call.control][run.request.id]
+    return json_response(run.describe())
+
+
+def _visible_runs(call: Call) -> dict[str, ActionRun]:
+    runs = _runs.get(call.control, {}) if call.is_signed_in else {}
+    return {key: run for key, run in runs.items() if not run.request.is_read_only}
+
+
+def _find_run(call: Call) -> ActionRun:
+    if run := _visible_runs(call).get(call.parameters["id"]):
+        return run
+    raise Refusal(404, "not_found", "this bridge has no such run, or you are not signed in")
+
+
+def _read_request(call: Call, action: DashboardAction, host: JobHost) -> Request:
+    body = read_body(call)
     if not isinstance(body, dict) or not isinstance(values := body.get("arguments", {}), dict):
         raise Refusal(400, "bad_body", 'the body must be {"arguments": {NAME: TEXT}}')
     try:
@@ -54,17 +113,17 @@ async def run_action(call: Call) -> EventStream:
     except ValueError as error:
         raise Refusal(400, "bad_argument", str(error)) from None
     is_dry_run = bool(body.get("dry_run"))
-    plan = None
-    if is_dry_run:
-        if not action.has_plan:
-            raise Refusal(400, "bad_body", f"the action {name} has no dry run")
-        arguments.append("--dry-run")
-    elif action.checks_plan:
-        plan = str(body.get("plan"))
-    elif action.has_plan:
-        arguments.append("--yes")
-    run = CommandRun(arguments, host.api_socket, is_read_only=is_dry_run or action.is_read_only, plan=plan)
-    return EventStream(run.events(_running.setdefault(call.control, set())), call.stopping)
+    if is_dry_run and not action.has_plan:
+        raise Refusal(400, "bad_body", f"the action {action.name} has no dry run")
+    return Request(
+        id=str(body.get("id") or secrets.token_hex(8)),
+        title=str(body.get("title") or action.name)[:MAX_TITLE],
+        action=action,
+        values=values,
+        arguments=arguments,
+        is_dry_run=is_dry_run,
+        plan=str(body.get("plan")),
+    )
 
 
 def _obstacle(call: Call) -> str:

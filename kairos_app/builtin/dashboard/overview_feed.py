@@ -24,18 +24,44 @@ HEARTBEAT = 3.0
 """Seconds without a change after which an empty event is sent. Without events, the dashboard reports a hung agent."""
 
 
+SETTLE_TIME = 6.0
+"""Seconds after a machine has stopped answering in which a bridge blames no machine. If the laptop has lost its
+network, the others follow within that time. A higher value shows a real loss later."""
+
+_CHECKING = {"mood": "forming", "headline": "checking the connection to the machines", "detail": ""}
+
+
+class AlarmDelay:
+    """Holds back a bridge's summary and advice while machines stop answering one after the other. No I/O."""
+
+    def __init__(self) -> None:
+        self._silent: set[str] | None = None
+        self._until = 0.0
+
+    def apply(self, shown: Document, now: float) -> Document:
+        """Return the dashboard's data, without the alarm if it may still turn out that this machine is cut off."""
+        silent = {peer for peer, machine in shown["machines"].items() if machine["state"] == "silent"}
+        if self._silent is not None and silent - self._silent:
+            self._until = now + SETTLE_TIME
+        self._silent = silent
+        if not silent or now >= self._until or shown["me"]["kind"] != "operator":
+            return shown
+        return {**shown, "verdict": _CHECKING, "todo": [], "offers": {**shown["offers"], "restore": False}}
+
+
 class _Sampler:
     """Caches the dashboard's data about a node, and refreshes it when the polling interval has passed."""
 
     def __init__(self, control: Control) -> None:
         self._control = control
         self._due = 0.0
+        self._alarms = AlarmDelay()
         self._latest: Document = {}
 
     def sample(self) -> Document:
         if time.monotonic() >= self._due:
             began = time.thread_time()
-            self._latest = overview(self._control)
+            self._latest = self._alarms.apply(overview(self._control), time.monotonic())
             self._due = time.monotonic() + max(SAMPLE_INTERVAL, SAMPLE_RESTS * (time.thread_time() - began))
         return self._latest
 

@@ -34,6 +34,9 @@ def page_routes() -> list[Route]:
         Route("GET", "/api/v1/routes", _subnet_routes, "The subnet routes and exit nodes", list[_Document]),
         Route("GET", "/api/v1/actions", _list_actions, "The commands that the dashboard can run", _Document),
         Route("POST", "/api/v1/actions/{name}", _run_action, "Run a command", _Document, _Document, media=_EVENTS),
+        Route("GET", "/api/v1/runs", _list_runs, "The actions that have started, and their results", _Document),
+        Route("GET", "/api/v1/runs/{id}", _follow_run, "The output of an action", _Document, media=_EVENTS),
+        Route("DELETE", "/api/v1/runs/{id}", _dismiss_run, "Dismiss the result of an action", _Document),
         *(
             Route("GET", path, partial(_send_file, file), file.name, is_static=True)
             for path, file in files.items()
@@ -65,6 +68,24 @@ async def _run_action(call: Call) -> EventStream:
     from kairos_app.builtin.dashboard.actions import run_action  # noqa: PLC0415 - unused on most agents
 
     return await run_action(call)
+
+
+async def _list_runs(call: Call) -> Response:
+    from kairos_app.builtin.dashboard.actions import list_runs  # noqa: PLC0415 - unused on most agents
+
+    return await list_runs(call)
+
+
+async def _follow_run(call: Call) -> EventStream:
+    from kairos_app.builtin.dashboard.actions import follow_run  # noqa: PLC0415 - unused on most agents
+
+    return await follow_run(call)
+
+
+async def _dismiss_run(call: Call) -> Response:
+    from kairos_app.builtin.dashboard.actions import dismiss_run  # noqa: PLC0415 - unused on most agents
+
+    return await dismiss_run(call)
 
 
 async def _send_file(file: Path, _call: Call) -> Response:

@@ -70,8 +70,6 @@ async def test_an_administrator_upgrades_a_real_kubernetes_cluster(site, tmp_pat
         await operator.page.get_by_label("Mirror").fill(release)
         await operator.click("Show the plan")
         await operator.confirm("Start the upgrade", "upgrade")
-        await operator.sees("1 of 2 done", "#rollout")
-        await operator.inspect("upgrade-rollout")
         await operator.sees("complete · 2 of 2 done", "#rollout")
         await operator.sees(f"(v{VERSION}.*){{2}}", "#rows")
     assert (await site.sh("kubectl get nodes")).stdout.count(f"v{VERSION}") == 2

@@ -12,10 +12,12 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from kairos_apps.report import Report, State
 
 from kairos_app.builtin.dashboard.overview import overview
 from kairos_app.health.summary import MachineState
 from kairos_core import Finding, Role, Severity
+from kairos_core.model import Command, Remedy
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, launch
 from kairos_testing.control import FakeControl, fake_machine
 from kairos_testing.lab import Lab, Machine
@@ -101,7 +103,7 @@ async def admit(operator: Operator, phone: Machine) -> None:
     await operator.click("Add a phone")
     await operator.sees("Admitted by", "#dialog")
     await operator.inspect("05-add-a-phone", "dark", PHONE)
-    await operator.click("Create the QR code")
+    await operator.click("Continue", "Create the QR code")
     await scan(operator, phone)
 
 
@@ -110,9 +112,9 @@ async def scan(operator: Operator, phone: Machine) -> str:
     scanned = await phone.run(
         "zbarimg", "-q", "--raw", "-Sdisable", "-Sqr.enable", str(await operator.inspect("06-qr"))
     )
-    assert scanned.stdout.strip() == (await operator.download()).strip()
+    assert scanned.stdout.split() == re.sub(r"(?m)^#.*", "", await operator.download()).split()
     await operator.click("Close")
-    await operator.page.locator("#dialog svg").wait_for(state="detached")
+    await operator.page.locator("#dialog img").wait_for(state="detached")
     phone.path("/etc/phone.conf").write_text(re.sub(r"DNS = .*\n", "", scanned.stdout))  # the lab has no resolvconf
     wg_quick = await phone.start("wg-quick", "up", "/etc/phone.conf")  # by wireguard-go, where the kernel has none
     assert await wg_quick.wait(DEADLINE) == 0, wg_quick.last_lines()
@@ -121,6 +123,7 @@ async def scan(operator: Operator, phone: Machine) -> str:
 
 
 async def remove_the_phone_with_the_new_token(operator: Operator) -> None:
+    await operator.sees("You are not signed in", "#session")
     await operator.page.locator("#guests button").click()
     await operator.click("Remove it")
     await operator.sees("That token is wrong or outdated", "#dialog")
@@ -258,10 +261,10 @@ async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab
     await operator.sees("^The only machine is ready$")
     await operator.sees("Tunnels1/1", "#layers")
 
-    await operator.click("Add a phone", "Create the QR code", "Done: show the code")
+    await operator.click("Add a phone", "Continue", "Show the code")
     await operator.sees("not admitted yet", "#dialog")
     await run_the_command()
-    await operator.click("Done: show the code")
+    await operator.click("Show the code")
     file = await scan(operator, phone := await lab.add("phone"))
     me = (await agent.status())["me"]
     assert f"DNS = {me['address']}\n" in file
@@ -272,7 +275,7 @@ async def test_without_a_sign_in_the_dashboard_shows_commands_that_work(lab: Lab
     await operator.sees("^kairos dashboard$", "#dialog .command")
     await operator.click("Close", "node-1", "Revoke…")
     await operator.sees(f"kairos revoke {me['peer']}", "#dialog")
-    await operator.sees("^kairos dashboard$", "#dialog .command")
+    await operator.sees("not signed in.*kairos dashboard$", "#dialog .banner")
     await operator.inspect("15-signed-orders", "dark")
     await operator.click("Close", "node-1", "Set role…", "Continue")
     await operator.sees(f"kairos role set {me['peer']} master", "#dialog")
@@ -290,19 +293,17 @@ async def test_the_dashboard_of_a_rootless_kairos_bridge_shows_working_commands(
     await page.goto(URL)
     await operator.sees("^The only machine is ready$")
 
-    await operator.click("Add a phone")
-    await operator.sees("Create the QR code|This bridge has no tunnel", "#dialog")
-    assert await page.locator("#dialog form").count() == 0
-    await operator.inspect("16-no-tunnel", size=PHONE)
-    add = (await page.locator("#dialog .command").first.inner_text()).removeprefix("sudo ").partition(" | qrencode")[0]
-    assert "PrivateKey = " in (await node.run("sh", "-c", add)).stdout
-
-    await operator.click("Close", "Kubeconfig")
+    await operator.click("Kubeconfig")
     token = await laptop.run(*AS_NOBODY, "sh", "-c", await page.locator("#dialog .command").first.inner_text())
     assert await page.locator("#dialog .warn").count() == 0, "no token was wrong"
     await operator.inspect("17-token", "dark")
     await operator.enter_token(token.stdout.strip())
     assert "client-key-data" in await operator.download()
+
+    await operator.click("Close")
+    await operator.add_phone("phone")
+    await operator.inspect("16-no-tunnel", size=PHONE)
+    assert "PrivateKey = " in await operator.download()
 
 
 ONE_EVENT = """
@@ -333,8 +334,29 @@ async def test_with_kernel_wireguard_the_dashboard_says_to_manage_phones_on_anot
 
     await page.route("**/api/v1/orders", lambda route: route.fulfill(json={"operator": "a key"}))
     await operator.click("Add a phone")
-    await operator.sees("start a bridge as root", "#dialog")
+    await operator.sees("run “kairos dashboard”", "#dialog")
     assert await page.locator("#dialog .command").count() == 0
+
+
+@pytest.mark.thorough
+async def test_advice_has_copy_buttons_and_the_title_names_an_application_that_is_down(operator: Operator) -> None:
+    page, control = operator.page, FakeControl()
+    remedy = Remedy("compare `uname -r`, run `", Command("kairos volume list"), "`, and then: ", Command("kairos open"))
+    control.findings = (Finding("volumes", Severity.NOTE, "a volume is late", remedy),)
+    control.change(verdict=Finding("network", Severity.OK, "all is ready"), facts={"Down": "shop.kairos"})
+    nodes = ("warehouse-1", "warehouse-2", "warehouse-3")
+    shop = Report(host="shop.kairos", state=State.DOWN, remedy="see why: kubectl get pods -A", nodes=nodes)
+    await operator.start("kairos", "bridge", "--dht=false", KAIROS_TOKEN=Network.new(1).token)
+    await page.route("**/apps?details=1", lambda route: route.fulfill(json=[shop.to_json()]))
+    await page.add_init_script(ONE_EVENT.replace("OVERVIEW", json.dumps(overview(control))))
+    await page.goto(URL)
+    await operator.sees("^kubectl get pods -A$", "#apps button.copy")
+    assert (await page.title()).startswith("! Down: shop.kairos")
+    assert await page.locator("#todo button").all_inner_texts() == ["kairos volume list", "kairos open"]
+    assert "`" not in await page.inner_text("#todo")
+    lines = await page.locator("#apps .word").evaluate_all("all => all.map((each) => each.getClientRects().length)")
+    assert lines == [1, 1, 1]
+    await operator.inspect("advice")
 
 
 @pytest.mark.thorough

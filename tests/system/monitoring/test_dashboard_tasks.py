@@ -119,6 +119,7 @@ async def test_an_administrator_replaces_a_machine_with_its_namesake(
     blank.configure(f"{network.cloud_config()}\nhostname: {worker}\n")
     await blank.start()
     await operator.sees(r"kairos node replace \w{8} --with \w{8}", "#todo")
+    await operator.sees(f"^{worker} .*workerready", "#rows tr")  # until then, the plan changes
     await operator.page.locator("#rows tr").filter(has_text="offline").get_by_role("button", name=worker).click()
     await operator.inspect("namesake")
     await operator.click("Replace…")
@@ -152,14 +153,16 @@ async def test_an_administrator_controls_rollouts_and_sees_why_an_action_fails(
     assert await operator.page.locator("#dialog .buttons button:visible").all_inner_texts() == ["Cancel"]
     await operator.inspect("upgrade-refused")
 
-    await operator.click("Cancel", "Add a phone", "Create the QR code")
-    await operator.sees("phone may join", "#dialog")
-    await operator.click("Close")
+    await operator.click("Cancel")
+    await operator.add_phone("phone")
+    await operator.click("The phone has scanned it")
+    await operator.dismiss_notice()
     await operator.page.locator("#guests button").click()
     await operator.confirm("Remove it", "remove-phone")
     await operator.page.locator("#guest-box").wait_for(state="hidden")
 
     await operator.click(worker, "Revoke…", "Revoke the machine")
+    await operator.sees("kairos revoke", "[aria-label=Output]")
     await operator.page.keyboard.press("Escape")
     await operator.sees(f"Revoke {worker}: finished", "#notice p")
     await operator.inspect("notice", size=PHONE)

@@ -1,7 +1,8 @@
 // Shows the table of applications, broken ones first. `kairos open` prints the same columns.
+import { advice } from "./advice.js";
 import { hasToken, send } from "./api.js";
 import { command, hint, open } from "./dialog.js";
-import { $, h, render, setText } from "./dom.js";
+import { $, h, render, setText, unbroken } from "./dom.js";
 import { duration, joinNames, sentence, shellCommand, shorten } from "./format.js";
 
 const ROWS = 10, MORE_ROWS = 100; // applications that are shown at first, and that each "Show more" adds
@@ -47,7 +48,7 @@ const lacksAuthority = ({ https_code }) => https_code === "https-unavailable";
 function showHttps(application) {
   const { https_problem, https_remedy } = application ?? {};
   $("app-https").hidden = !application;
-  render($("app-https"), [https_problem, https_remedy], () => (application ? [sentence(https_problem), " ", h("code", { class: "advice" }, https_remedy)] : []));
+  render($("app-https"), [https_problem, https_remedy], () => (application ? [sentence(https_problem), " ", remedyOf(https_remedy)] : []));
 }
 
 /** Puts the rows in order. They are kept, so that an update ends neither a selection nor the keyboard focus. */
@@ -67,20 +68,23 @@ function placeRows(applications, update) {
 function renderRow(row, application, volumes, overview) {
   const { host, url, state, reason, remedy, https_problem, https_remedy, nodes, images, claims } = application;
   const [nameCell, stateCell, nodeCell, imageCell, backupCell] = row.cells;
-  const advice = state === "starting" ? "" : remedy, backup = describeBackups(claims, volumes), way = wayOf(overview);
+  const fix = state === "starting" ? "" : remedy, backup = describeBackups(claims, volumes), way = wayOf(overview);
   const https = lacksAuthority(application) ? [] : [https_problem, https_remedy];
   row.dataset.tone = TONES.get(state);
   render(nameCell, [url, way], () => [LINK.test(url) ? link(host, url, way) : shorten(host, 120)]);
-  render(stateCell, [state, reason, advice, https], () => [
-    h("b", null, state), reason && h("span", { class: "reason" }, reason), advice && h("span", { class: "advice" }, advice),
-    https[0] && h("span", null, https[0]), https[1] && h("span", { class: "advice" }, https[1]),
+  render(stateCell, [state, reason, fix, https], () => [
+    h("b", null, state), reason && h("span", { class: "reason" }, reason), fix && remedyOf(fix),
+    https[0] && h("span", null, https[0]), https[1] && remedyOf(https[1]),
   ]);
-  setText(nodeCell, joinNames(nodes) || "–");
+  render(nodeCell, nodes, () => unbroken(joinNames(nodes) || "–"));
   render(imageCell, images, () => (images.length ? [...images.slice(0, IMAGES).map(image), images.length > IMAGES && `and ${images.length - IMAGES} more`] : ["–"]));
   setText(backupCell, backup);
   backupCell.classList.toggle("never", backup === "never");
   for (const cell of [nodeCell, imageCell, backupCell]) cell.classList.toggle("empty", cell.textContent === "–");
 }
+
+/** Shows a remedy. An application's report does not list its commands, which are in backticks or end the text. */
+const remedyOf = (text) => h("span", { class: "advice" }, advice(text, text.match(/(?<=^|: |`|&& )(?:kairos|kubectl) (?:(?! &&)[^`])+/g) ?? []));
 
 const image = (name) => h("code", { title: name }, shorten(name.replace(/(@sha256:\w{12})\w+/, "$1"), 100));
 

@@ -17,7 +17,7 @@ const refreshVolumes = throttle(INTERVAL, fetchVolumes), refreshImages = throttl
 export function showApplications(current) {
   overview = current;
   const down = overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
-  $("down").hidden = !down;
+  $("down").hidden = !down || overview.verdict.mood === "lost";
   if (down) setText($("down-link"), `Down: ${down}`);
   (applications.length > FEW ? refreshMany : refreshFew)();
   refreshVolumes();

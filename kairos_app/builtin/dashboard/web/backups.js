@@ -1,7 +1,7 @@
 // Shows the cluster's backups, takes a new one, and restores one. A plugin provides the route, so it may not exist.
 import { perform } from "./actions.js";
 import { getOptional, throttle } from "./api.js";
-import { $, h, render, setText } from "./dom.js";
+import { $, copyable, h, render, setText } from "./dom.js";
 import { bytes, clock, joinNames } from "./format.js";
 
 export const BACKUP_FACT = "Backup";
@@ -29,7 +29,7 @@ export function showBackups({ job_facts, offers }) {
 function showList() {
   const shown = showsAll ? backups : backups.slice(0, SHOWN);
   render($("backups"), shown, () => shown.map(({ id, time, size, copies }) => h("li", { "data-id": id },
-    h("time", null, clock(time)), h("span", null, `${bytes(size)}, on ${joinNames(copies.map((copy) => copy.name)) || "no machine that is online"}`))));
+    h("time", null, clock(time)), h("span", null, copyable(id), ` ${bytes(size)}, on ${joinNames(copies.map((copy) => copy.name)) || "no machine that is online"}`))));
   $("more-backups").hidden = backups.length <= SHOWN;
   setText($("more-backups"), showsAll ? "Show fewer backups" : `Show all ${backups.length} backups`);
 }
@@ -38,11 +38,11 @@ $("more-backups").addEventListener("click", () => {
   showsAll = !showsAll;
   showList();
 });
-$("do-restore").addEventListener("click", () => perform({
+$("do-restore").addEventListener("click", () => perform(() => ({
   name: "restore", title: "Restore the cluster", label: "Restore the cluster", command: "kairos restore", isDangerous: true,
-  effect: "First try to start the master: the cluster then continues, and nothing is lost. A restore can lose recent changes, so do this only if the master is permanently lost.",
-}));
-$("do-backup").addEventListener("click", () => perform({
-  name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onSuccess: () => refresh(true),
+  effect: "First try to start the master: the cluster then continues, and nothing is lost. A restore can lose recent changes, so do this only if the master is permanently lost. Its volumes then go back to their last backups.",
+})));
+$("do-backup").addEventListener("click", () => perform(() => ({
+  name: "backup", title: "Back up the cluster", label: "Take the backup", command: "kairos backup create", onEnd: () => refresh(true),
   effect: "A master takes an encrypted snapshot of the datastore, while Kubernetes keeps running. Volumes have their own backups.",
-}));
+})));

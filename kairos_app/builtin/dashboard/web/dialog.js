@@ -1,16 +1,25 @@
 // Provides the one dialog in which every action happens, and asks for the API token.
 import { get, hasToken, setToken } from "./api.js";
-import { $, copyable, h } from "./dom.js";
+import { $, copyable, h, rescueFocus } from "./dom.js";
 import { sentence } from "./format.js";
 
 const dialog = $("dialog");
-let lifetime = new AbortController();
+let lifetime = new AbortController(), askBeforeClosing = null;
 dialog.addEventListener("mousedown", (event) => { if (event.target === dialog) close(); });
 dialog.addEventListener("close", () => {
   if (dialog.open) return;
+  if (askBeforeClosing) {
+    dialog.showModal(); // browsers do not let a page refuse a repeated Escape
+    return askBeforeClosing();
+  }
   lifetime.abort();
   dialog.replaceChildren(); // secrets do not stay in the page
+  rescueFocus();
 });
+addEventListener("beforeunload", (event) => { if (askBeforeClosing) event.preventDefault(); });
+
+/** Part of every dialog. It says that the page is out of date, or not signed in. */
+export const banner = h("p", { class: "banner", role: "status", hidden: true });
 
 export const close = () => dialog.close();
 export const button = (label, onclick, kind) => h("button", { type: "button", class: kind, onclick }, label);
@@ -23,9 +32,10 @@ export const select = (labels, value) => h("select", null, Object.entries(labels
 export function open(title, ...content) {
   lifetime.abort();
   lifetime = new AbortController();
+  askBeforeClosing = null;
   const cross = h("button", { type: "button", class: "close", "aria-label": "Close", onclick: close }, "×");
   const heading = h("h2", { id: "dialog-title", tabindex: -1 }, title);
-  dialog.replaceChildren(h("div", { class: "inside" }, h("div", { class: "top" }, heading, cross), ...content));
+  dialog.replaceChildren(h("div", { class: "inside" }, h("div", { class: "top" }, heading, cross), banner, ...content));
   if (!dialog.open) dialog.showModal();
   (dialog.querySelector("input, select") ?? heading).focus();
   return lifetime.signal;
@@ -62,9 +72,26 @@ export function askToken(error, then, warning) {
     form(input, "Continue", () => { setToken(input.value); return then(); }));
 }
 
-/** Asks before an action that cannot be undone. */
-export function confirm(title, consequence, label, act) {
-  open(title, h("p", null, consequence), buttons(button("Cancel", close), button(label, () => attempt(act), "danger")));
+/** Makes the open dialog ask before it closes, because it has the only copy of something. Returns a function that ends that. */
+export function protect(question, label) {
+  const release = () => {
+    askBeforeClosing = null;
+    prompt.remove();
+  };
+  const keep = button("Keep it open", () => {
+    prompt.remove();
+    $("dialog-title").focus();
+  }, "main");
+  const discard = button(label, () => {
+    release();
+    close();
+  }, "danger");
+  const prompt = h("div", { class: "question", role: "alert" }, h("p", null, question), buttons(keep, discard));
+  askBeforeClosing = () => {
+    banner.after(prompt);
+    keep.focus();
+  };
+  return release;
 }
 
 /** Resolves to true if the network accepts only orders that are signed with the operator key. */

@@ -1,10 +1,10 @@
 // Shows what the loss of a machine would stop. A plugin provides the route, so it may not exist.
+import { advice } from "./advice.js";
 import { getOptional, throttle } from "./api.js";
-import { $, copyable, h, render } from "./dom.js";
+import { $, h, render } from "./dom.js";
 import { sentence } from "./format.js";
 
 const INTERVAL = 60_000; // ms between two requests; a master reads all pods for each
-const PLAIN_COMMAND = /^(?:kairos|kubectl) [\w ./=:@+-]+$/; // users paste it into a shell, so it has no metacharacters
 let machines = [], lastState;
 
 const refresh = throttle(INTERVAL, async () => {
@@ -28,18 +28,6 @@ export async function showLossOf(machine, element) {
 }
 
 function item({ message, remedy, commands }) {
-  return h("li", null, h("p", null, sentence(message, machines)), remedy && h("p", { class: "remedy" }, advice(remedy, commands)));
-}
-
-/** Returns the parts of a remedy, with a button in the place of each command. */
-function advice(remedy, commands) {
-  const parts = [];
-  let rest = remedy[0].toUpperCase() + remedy.slice(1);
-  for (const command of commands.filter((each) => PLAIN_COMMAND.test(each))) {
-    const at = rest.indexOf(command);
-    if (at < 0) continue;
-    parts.push(rest.slice(0, at), copyable(command));
-    rest = rest.slice(at + command.length);
-  }
-  return [...parts, rest];
+  return h("li", null, h("p", null, advice(sentence(message, machines))),
+    remedy && h("p", { class: "remedy" }, advice(commands.some((each) => remedy.startsWith(each)) ? remedy : remedy[0].toUpperCase() + remedy.slice(1), commands)));
 }

@@ -15,8 +15,9 @@ export function openMachine(overview, peer) {
   const machine = overview.machines.get(peer), body = h("div", { class: "machine" });
   const action = (label, start, kind) => button(label, () => start(shown.machine), kind);
   const replace = action("Replace…", openReplace, "main");
-  const signal = open(machine.label, body, buttons(replace, action("Logs", openLogs), action("Restart…", openRestart), action("Set role…", openRole),
-    action("Remove…", openRemove, "danger"), action("Revoke…", openRevoke, "danger")));
+  const actions = buttons(replace, action("Logs", openLogs), action("Restart…", openRestart), action("Set role…", openRole),
+    action("Remove…", openRemove, "danger"), action("Revoke…", openRevoke, "danger"));
+  const signal = open(machine.label, body, h("div", { class: "needs-link" }, actions));
   shown = { machine, body, signal, replace, parts: ["p", "div", "dl", "div"].map((tag) => body.appendChild(h(tag))) };
   if (machine.alive && machine.role) showLossOf(machine, body.appendChild(h("div")));
   updateMachine(overview);

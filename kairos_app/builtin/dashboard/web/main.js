@@ -3,25 +3,27 @@ import { showActivities } from "./activities.js";
 import { follow, throttle } from "./api.js";
 import { showApplications } from "./applications.js";
 import { showBackups } from "./backups.js";
+import { SIGN_IN, lastUpdate, setLink } from "./connection.js";
 import { showDetails } from "./details.js";
 import { Diagram } from "./diagram.js";
 import { askToken, close } from "./dialog.js";
 import { $ } from "./dom.js";
-import { clock } from "./format.js";
 import { openKubeconfig } from "./kubeconfig.js";
+import { overview, setOverview } from "./latest.js";
 import { showLosses } from "./losses.js";
-import { openAddMachine } from "./machine-actions.js";
+import { openAddMachine, showPending } from "./machine-actions.js";
 import { openMachine, openPeer, updateMachine } from "./machine.js";
 import { showNetwork } from "./network.js";
 import { openGuest, openPhone } from "./phone.js";
 import { openUpgrade, showRollout } from "./rollout.js";
+import { refreshRuns, showRuns } from "./runs.js";
 import { showLayers, showSummary } from "./summary.js";
 import { nearestPeers, showMachines } from "./table.js";
 import { fetchUsage } from "./usage.js";
 
 const USAGE_INTERVAL = 5000; // ms between two requests
 const USAGE_ROWS = 24; // about as many rows as a window shows
-let overview = null, updatedAt = 0, tokenError = null;
+let tokenError = null;
 const diagram = new Diagram($("diagram"), $("diagram-caption"), selectMachine);
 
 const refreshUsage = throttle(USAGE_INTERVAL, async () => {
@@ -37,8 +39,11 @@ function selectMachine(peer) {
 
 /** Handles an event of the stream. One arrives at least every 3 s, so the events also schedule the other requests. */
 function onEvent(changed, isFirst) {
-  updatedAt = Date.now() / 1000;
   if (Object.keys(changed).length) applyChanges(changed, isFirst);
+  setLink("live");
+  $("do-token").hidden = true;
+  showRuns();
+  refreshRuns(isFirst);
   showRollout(overview);
   refreshUsage();
   showApplications(overview);
@@ -55,12 +60,12 @@ function applyChanges(changed, isFirst) {
     if (machine) machines.set(peer, machine);
     else machines.delete(peer);
   }
-  overview = { ...overview, ...changed, machines };
-  setConnection("live");
+  setOverview({ ...overview, ...changed, machines });
   showSummary(overview.verdict, overview.todo, overview);
   showLayers(overview);
   showActivities(overview);
-  showDetails(overview, (guest) => openGuest(overview, guest));
+  showPending(overview);
+  showDetails(overview, openGuest);
   if (changed.machines || changed.counts || changed.facts) {
     diagram.show(overview);
     showMachines(overview, selectMachine);
@@ -72,22 +77,20 @@ function applyChanges(changed, isFirst) {
 function onError(error) {
   const isLocked = error.status === 401;
   if (isLocked) tokenError = error;
-  const detail = `${overview ? `the data shown is from ${clock(updatedAt)}. This` : "this"} page reconnects automatically`;
-  const command = overview?.me.kind === "node" ? "kairos doctor" : "kairos bridge";
-  const step = error.status ? { message: error.message } : { advice: "if this continues, run on its machine: ", command };
-  setConnection(overview ? "stale" : "none", isLocked);
+  // A bridge that starts again may have another port, and has forgotten the sign-in.
+  const isAgent = overview?.me.kind === "node";
+  const detail = [overview && `the data shown is from ${lastUpdate()}`, isAgent && "this page reconnects automatically"].filter(Boolean).join("; ");
+  const fix = isAgent ? { advice: "if this continues, run on its machine: ", command: "kairos doctor" } : { advice: "to open the dashboard again, run: ", command: SIGN_IN };
+  const step = error.status ? { message: error.message } : fix;
+  setLink(overview ? "stale" : "none");
+  $("do-token").hidden = !isLocked;
+  showRuns();
   if (isLocked) showSummary({ mood: "lost", headline: "this page needs the API token", detail: "Kairos creates a new one at each start" }, [], overview);
   else showSummary({ mood: "lost", headline: `Kairos ${overview ? `on ${overview.me.name} ` : ""}does not answer`, detail }, [{ verdict: "note", ...step }], overview);
 }
 
-function setConnection(state, isLocked = false) {
-  document.documentElement.dataset.link = state;
-  $("do-token").hidden = !isLocked;
-  for (const button of document.querySelectorAll(".bar button, #do-upgrade, #do-backup, #do-restore, #rollout button")) button.disabled = state !== "live";
-}
-
 $("do-kubeconfig").addEventListener("click", openKubeconfig);
-$("do-phone").addEventListener("click", () => openPhone(overview));
+$("do-phone").addEventListener("click", openPhone);
 $("do-machine").addEventListener("click", openAddMachine);
 $("do-upgrade").addEventListener("click", () => openUpgrade(overview));
 $("do-token").addEventListener("click", () => askToken(tokenError, close));

@@ -2,12 +2,12 @@
 import { perform } from "./actions.js";
 import { getOptional, throttle } from "./api.js";
 import { command, form, hint, open } from "./dialog.js";
-import { $, h, render, setText } from "./dom.js";
+import { $, h, keepFocus, render, setText } from "./dom.js";
 import { joinNames, sentence, shellCommand } from "./format.js";
 
 const INTERVAL = 2000; // ms between two requests
 const SHOWN = 12; // machines that the panel names
-const TONES = { running: "forming", paused: "note", halted: "wrong", complete: "well", aborted: "plain" };
+const TONES = { running: "forming", paused: "note", halted: "wrong", complete: "well", incomplete: "note", aborted: "plain" };
 const STEP_TONES = { failed: "wrong", reverting: "wrong", draining: "forming", applying: "forming", done: "well" };
 const URGENCY = ["wrong", "forming", "plain", "well"];
 const EFFECTS = {
@@ -43,15 +43,16 @@ function show(rollout) {
   $("rollout").hidden = !rollout;
   if (!rollout) return;
   const { title, status, message, machines } = rollout, done = machines.filter((each) => each.step === "done").length;
-  $("rollout").dataset.tone = TONES[status];
+  const word = status === "complete" && done < machines.length ? "incomplete" : status; // it leaves out offline machines
+  $("rollout").dataset.tone = TONES[word];
   setText($("rollout-title"), title);
-  setText($("rollout-status"), status);
+  setText($("rollout-status"), word);
   setText($("rollout-count"), `${done} of ${machines.length} done`);
   setText($("rollout-message"), status === "paused" ? "" : sentence(message, machines));
   Object.assign($("rollout-progress"), { max: machines.length || 1, value: done });
   render($("rollout-machines"), machines, () => listSteps(machines));
   setText($("do-rollout"), hasEnded(rollout) ? "Dismiss" : status === "running" ? "Pause…" : "Resume…"); // one button, so that it keeps the focus
-  $("do-abort").hidden = hasEnded(rollout);
+  keepFocus(() => { $("do-abort").hidden = hasEnded(rollout); });
 }
 
 /** Lists the machines in the order of their turns. A long list keeps those that have failed or are changing. */
@@ -63,11 +64,12 @@ function listSteps(machines) {
 }
 
 function control(verb) {
-  const { kind, title } = current, label = `${verb[0].toUpperCase()}${verb.slice(1)}`;
-  perform({
+  const { id, kind, title } = current, label = `${verb[0].toUpperCase()}${verb.slice(1)}`;
+  perform(() => ({
     name: `${verb}-rollout`, values: { kind }, title: `${label} “${title}”`, effect: EFFECTS[verb], label: `${label} the rollout`, isDangerous: verb === "abort",
-    command: shellCommand("kairos", "rollout", verb, kind),
-  });
+    command: shellCommand("kairos", "rollout", verb, kind), onEnd: () => refresh(true),
+    obstacle: (current?.id !== id || hasEnded(current)) && "The plan has changed, so nothing was done: this rollout has ended.",
+  }));
 }
 
 function dismiss() {
@@ -81,11 +83,11 @@ export function openUpgrade({ machines }) {
   const input = (properties) => h("input", { autocomplete: "off", autocapitalize: "none", spellcheck: "false", ...properties });
   const version = input({ required: true, pattern: "v?\\d[\\w.+\\-]*", title: "A version, such as v1.34.1" }), from = input({ pattern: "(https?:/)?/.*", title: "A URL or an absolute path" });
   open("Upgrade Kubernetes", running.length > 0 && h("p", null, `The cluster runs ${joinNames(running)}.`),
-    form([h("label", null, "New version", version), h("label", null, "Mirror (optional)", from)], "Show the plan", () => perform({
+    form([h("label", null, "New version", version), h("label", null, "Mirror (optional)", from)], "Show the plan", () => perform(() => ({
       name: "upgrade-kubernetes", values: { version: version.value, from: from.value }, title: `Upgrade Kubernetes to ${version.value}`, label: "Start the upgrade",
       effect: "Kairos takes a backup. Then it upgrades the masters one at a time, and then the workers.",
       command: shellCommand("kairos", "upgrade", "kubernetes", version.value, from.value && "--from", from.value),
-    })),
+    }))),
     hint("To upgrade Kairos itself, run this with the archives of a release:"), command("kairos upgrade agent kairos-*-linux-*.tar.gz"));
 }
 

@@ -1,6 +1,9 @@
 // Shows the health summary (also in the tab's title and icon), the suggested fixes, and the four layers.
-import { $, copyable, render, h, setText } from "./dom.js";
+import { advice } from "./advice.js";
+import { DOWN_FACT } from "./applications.js";
+import { $, copyable, h, keepFocus, render, setText, unbroken } from "./dom.js";
 import { formingProgress, isMaster, joinNames, sentence } from "./format.js";
+import { listVisitors } from "./machine-actions.js";
 
 const SIGNS = { well: "✓", forming: "…", wrong: "!", lost: "?" };
 const ICONS = {
@@ -15,20 +18,26 @@ export function showSummary({ mood, headline, detail }, todo, overview) {
   const machines = [...(overview?.machines.values() ?? [])], network = overview?.facts.network_id ?? "kairos";
   const write = (text) => sentence(text, machines);
   const masters = machines.filter((machine) => isMaster(machine) && machine.alive).map((machine) => machine.label);
-  const text = write(headline).replace(/\.$/, ""), title = `${SIGNS[mood]} ${text} · ${network}`;
+  const text = write(headline).replace(/\.$/, ""), visitors = overview?.visitors;
+  // The summary is about the machines, but a glance at the tab must not suggest that all is well.
+  const down = (mood === "well" || mood === "forming") && overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
+  const sign = down ? "wrong" : mood, title = `${SIGNS[sign]} ${down ? `Down: ${down}` : text} · ${network}`;
   document.documentElement.dataset.mood = mood;
   $("headline").classList.toggle("long", text.length > LONG);
-  // Keep the browser from wrapping a name at its hyphen.
-  render($("verdict"), text, () => text.split(/(\S+-\S+)/).map((part, index) => (index % 2 ? h("span", null, part) : part)));
+  render($("verdict"), text, () => unbroken(text));
   setText($("detail"), write(detail || (mood === "well" && masters.length ? `${masters.length > 1 ? "the masters are" : "the master is"} ${joinNames(masters)}` : "")));
   setText($("network"), network === "kairos" ? "" : network);
-  render($("todo"), todo, () => todo.map(({ verdict, message, advice, command, also = [] }) => h("li", { "data-tone": verdict },
-    message && h("p", null, write(message)),
-    (advice || command) && h("p", { class: "remedy" }, write(advice), command && copyable(command)),
-    also.length > 0 && h("p", { class: "remedy" }, "Commands in this advice:", ...also.map((each) => copyable(each))))));
+  keepFocus(() => render($("todo"), [todo, visitors], () => todo.map((each) => step(each, write, visitors))));
   if (document.title === title) return;
   document.title = title;
-  $("icon").href = `data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'>${ICONS[mood]}</svg>`;
+  $("icon").href = `data:image/svg+xml,<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 16 16'>${ICONS[sign]}</svg>`;
+}
+
+function step({ verdict, message, advice: remedy, command, also = [], lists_visitors }, write, visitors) {
+  const startsWithCommand = also.some((each) => remedy.startsWith(each));
+  return h("li", { "data-tone": verdict }, message && h("p", null, advice(write(message))),
+    (remedy || command) && h("p", { class: "remedy" }, advice(startsWithCommand ? remedy : write(remedy), also), command && copyable(command)),
+    lists_visitors && listVisitors(visitors));
 }
 
 export function showLayers(overview) {

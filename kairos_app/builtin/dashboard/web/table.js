@@ -1,5 +1,5 @@
 // Shows the table of machines, unhealthy ones first. A cell is rebuilt only when its data changes.
-import { $, copyable, h, render, setText } from "./dom.js";
+import { $, copyable, h, keepFocus, render, setText } from "./dom.js";
 import { byName, bytes, describeState, describePath, isMaster, percent, shorten, toneOf } from "./format.js";
 import { usageOf } from "./usage.js";
 
@@ -46,8 +46,8 @@ function placeRows(machines, update) {
     update(row, machine);
     if (body.children[index] !== row) body.insertBefore(row, body.children[index] ?? null);
   });
-  for (const row of old.values()) row.remove();
-  if (focused && !focused.contains(document.activeElement)) focused.querySelector("button").focus({ preventScroll: true });
+  keepFocus(() => old.forEach((row) => row.remove()));
+  if (focused?.isConnected && !focused.contains(document.activeElement)) focused.querySelector("button").focus({ preventScroll: true });
 }
 
 function renderRow(row, machine, me, open) {
