@@ -6,6 +6,7 @@ from kairos_core.model import FindingKind
 
 LOST = FindingKind("volume-lost", delay=900)
 SWITCH_ABANDONED = FindingKind("volume-switch-abandoned", delay=900)
+SWITCH_STUCK = FindingKind("volume-switch-stuck", delay=900)
 STRANDED = FindingKind("volume-stranded", delay=900)
 DATA_BREAK = FindingKind("volume-data-break", delay=900)
 BACKUP_INCOMPLETE = FindingKind("volume-backup-incomplete", delay=900)
@@ -22,6 +23,7 @@ BY_CODE = {
     for each in (
         LOST,
         SWITCH_ABANDONED,
+        SWITCH_STUCK,
         STRANDED,
         DATA_BREAK,
         BACKUP_INCOMPLETE,

@@ -128,6 +128,12 @@ def test_a_successor_points_to_the_new_node_and_remembers_the_last_owners():
         (facts(volume=replace(VOLUME, is_stranded=True)), True, "its machine is gone"),
         (facts(None, volume=replace(VOLUME, machines="")), True, "no machine of Kairos is the Node node-1"),
         (facts(volume=replace(VOLUME, is_switching=True), ordered={VOLUME.uid}), False, "its pods are stopped"),
+        (facts(volume=replace(VOLUME, is_switching=True), ordered={VOLUME.uid}, switching_for=900), True, "10 minutes"),
+        (
+            facts(volume=replace(VOLUME, is_switching=True), absent_targets={VOLUME.uid: ("peer", "new")}),
+            True,
+            "until new is online",
+        ),
         (facts(volume=replace(VOLUME, is_switching=True)), True, "that no master continues"),
         (facts(None), True, "does not run the plugin"),
         (facts(Report(deadline=2000, error="too large")), True, "no backup yet: too large"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from kairos_core import Member
@@ -19,6 +19,9 @@ from kairos_volumes.volume import Report, Volume
 
 FIRST_REPORT = 120.0
 """Seconds in which a node reports on a new volume."""
+
+LONGEST_SWITCH = 600.0
+"""Seconds for which a restore or a move may keep pods stopped. They wait only for the last changes to be copied."""
 
 UNSUPPORTED = "volume-unsupported"
 
@@ -65,6 +68,10 @@ class Facts:
     unix_now: float
     ordered: Collection[str] = ()
     """The UIDs of the claims that have a restore order."""
+    absent_targets: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    """By the UID of a claim, the peer ID and the name of an offline machine that its order restores it on."""
+    switching_for: float = 0.0
+    """Seconds since this master has seen the volume withdrawn from its pods."""
     outside: Collection[str] = ()
     """The claims whose copy outside the cluster is current."""
     offline: str = ""
@@ -117,6 +124,17 @@ def problem_of(it: Facts) -> Problem | None:
 def _of_switching(it: Facts) -> Problem:
     """A backup of the cluster can bring back the middle of a move whose order the network does not have."""
     volume = it.volume
+    if volume.uid in it.absent_targets:
+        peer, name = it.absent_targets[volume.uid]
+        way_out = _restore(volume) if peer == volume.owner else Command(f"kairos node remove {name}")
+        reason = f"is being restored or moved, and its pods are stopped until {name} is online"
+        remedy = Remedy(f"switch {name} on. If it is lost: ", way_out)
+        return Problem(True, reason, remedy, code=finding_kinds.SWITCH_STUCK.code)
+    if volume.uid in it.ordered and it.switching_for > LONGEST_SWITCH:
+        reason = f"is being restored or moved, and its pods are stopped for over {LONGEST_SWITCH / 60:.0f} minutes"
+        cancel = Command(f"kairos volume cancel {volume.claim}")
+        remedy = Remedy("fix what `", Command("kairos volume list"), "` says that it waits for, or run: ", cancel)
+        return Problem(True, reason, remedy, code=finding_kinds.SWITCH_STUCK.code)
     if volume.uid in it.ordered:
         reason = "is being restored or moved, so its pods are stopped"
         return Problem(False, reason, Command("kairos volume list"), code="volume-switching")

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from kairos_core import JobHost, Member
+from kairos_core.cluster.machine_names import is_safe_name
 from kairos_volumes import orders
 from kairos_volumes.cluster.discovery import Inventory
 from kairos_volumes.cluster.health import UNSUPPORTED, Facts, facts_of, summarize, unsupported_row
@@ -24,11 +25,14 @@ MAX_ROWS = 200
 
 
 class _Known(NamedTuple):
-    """A volume as it was last counted. `since` is when it came to its owner."""
+    """A volume as it was last counted. `since` is when it came to its owner, and `switched` its last change of
+    `is_switching`.
+    """
 
     volume: Volume
     digest: int
     since: float
+    switched: float
 
 
 class _Machine(NamedTuple):
@@ -74,7 +78,13 @@ class Summary:
         }
         short = {peer[-8:] for peer in members}
         shared = {"is_enabled": is_enabled, "members": short}
-        shared["ordered"] = {each.uid for each in orders.restores(self._host).values()}
+        restores = orders.restores(self._host).values()
+        shared["ordered"] = {each.uid for each in restores}
+        shared["absent_targets"] = {
+            each.uid: (each.target, _name_of(each, members.get(each.target)))
+            for each in restores
+            if not (each.target in members and members[each.target].alive)
+        }
         shared["outside"] = current_claims(self._host)
         shared["offline"] = offline_holders(self._host)
         if has_time_passed or shared != self._shared:
@@ -88,7 +98,7 @@ class Summary:
 
     def facts(self, claim: str) -> Facts:
         """Return the facts about a volume, as of the last `update`."""
-        volume, _, since = self._known[claim]
+        volume, _, since, switched = self._known[claim]
         machine = self._machines.get(volume.owner, _NO_MACHINE)
         report = machine.reports.get(report_key(volume.uid))
         known_for = time.monotonic() - since
@@ -97,6 +107,7 @@ class Summary:
             machine.member,
             report,
             known_for=known_for,
+            switching_for=time.monotonic() - switched,
             unix_now=time.time(),
             is_removed=machine.member is None and self._inventory.lacks_node(volume.node),
             was_never_backed_up=self._never_backed_up.get(claim) == (volume.uid, volume.machines),
@@ -142,8 +153,11 @@ class Summary:
             since = time.monotonic()
             if before is not None and (before.volume.uid, before.volume.owner) == (volume.uid, volume.owner):
                 since = before.since
+            switched = time.monotonic()
+            if before is not None and before.volume.is_switching == volume.is_switching:
+                switched = before.switched
             digest = int.from_bytes(hashlib.sha256(repr(volume).encode()).digest()[:16])
-            self._known[claim] = _Known(volume, digest, since)
+            self._known[claim] = _Known(volume, digest, since, switched)
             self._claims_by_key[volume.owner, report_key(volume.uid)] = claim
             self._digests[volume.owner] += digest
 
@@ -186,3 +200,8 @@ class Summary:
             self._worst = None
         if rows:
             self._rows[claim] = rows
+
+
+def _name_of(order: orders.Restore, target: Member | None) -> str:
+    name = target.name if target else order.node
+    return name if is_safe_name(name) else "NODE"
