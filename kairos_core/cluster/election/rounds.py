@@ -38,6 +38,9 @@ MAX_ROUND_TIMEOUT = 8.0
 JOIN_ONLY = 1000
 """The highest `p2p.minimum_nodes`. It is set on machines that must join an existing cluster, and never start one."""
 
+VOTES_IN_TRANSIT = 15.0
+"""Seconds for which a node that sees others follow a decision waits for the votes that prove it."""
+
 STALLED = 120.0
 """Seconds after which a leader replaces a round that was not superseded, in case the ledger rejected its entries. It is
 long because the ledger delivers every promise eventually, and a new round discards those in transit."""
@@ -195,6 +198,8 @@ def largest_needed_to_start(view: View, rules: Rules) -> int:
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
     """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
     here = len(election.candidacy.seen)
+    if _followed(view) is not None and here >= rules.quorum:
+        return _prove_again(view, rules, election, moment)
     needed = needed_to_start(view, rules)
     if here < needed:
         phase = Phase.DISCOVERING if here <= 1 else Phase.DECIDING
@@ -218,6 +223,26 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
     return _run_round(view, rules, election, moment)
+
+
+def _followed(view: View) -> Decision | None:
+    """Return the elected cluster that the online nodes follow, unless they follow none or several."""
+    claims = [decision for peer, decision in view.claims.items() if peer in view.alive and peer != view.me]
+    is_clear = bool(claims) and claims[0].continues is None and all(each == claims[0] for each in claims)
+    return claims[0] if is_clear else None
+
+
+def _prove_again(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
+    """Open a round for a decision that too few votes prove, because the others have expired with lost machines.
+
+    The nodes that know the decision open no round, so the first of the others does.
+    """
+    election = replace(election, message="waiting for the votes that prove the cluster's election")
+    starts = election.candidacy.since + VOTES_IN_TRANSIT
+    if moment.now < starts:
+        return replace(election, wake_at=starts)
+    undecided = (peer for peer in election.candidacy.seen if peer == view.me or peer not in view.claims)
+    return _run_round(view, rules, election, moment) if next(undecided, None) == view.me else election
 
 
 def _must_wait(view: View, wait: Wait) -> bool:
@@ -280,7 +305,7 @@ def _propose(view: View, rules: Rules, election: Election, round: Round, moment:
     if round.proposed:  # Paxos allows only one value for a ballot
         return election
     enough = _read_quorum(view, rules)
-    wanted = _wanted(view, rules, round, moment)
+    wanted = _followed(view) or _wanted(view, rules, round, moment)
     # If a promise reports an earlier vote, Paxos proposes that value instead of `wanted`.
     value = paxos.propose(round, view.registers, enough, wanted)
     if value is None:
