@@ -127,7 +127,8 @@ def elect(view: View, rules: Rules, ballots: Ballots, candidacy: Candidacy, mome
     election = Election(ballots, candidacy, own)
     if ballots.recovery is not None:
         return replace(election, message=_recovery_message(view, rules))
-    return _lead(replace(view, registers=registers), rules, election, moment)
+    step = _prove_again if _followed(view) and len(candidates) >= rules.quorum else _lead
+    return step(replace(view, registers=registers), rules, election, moment)
 
 
 def _take_part(view: View, rules: Rules, ballots: Ballots) -> Ballots:
@@ -198,8 +199,6 @@ def largest_needed_to_start(view: View, rules: Rules) -> int:
 def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Election:
     """Open a Paxos round or propose a value, if this node is the preferred choice for first master."""
     here = len(election.candidacy.seen)
-    if _followed(view) is not None and here >= rules.quorum:
-        return _prove_again(view, rules, election, moment)
     needed = needed_to_start(view, rules)
     if here < needed:
         phase = Phase.DISCOVERING if here <= 1 else Phase.DECIDING
