@@ -14,9 +14,9 @@ from kairos_app.install.installer import Installation
 from kairos_core.agent.state_directory import StateDirectory
 from kairos_core.agent.state_files import DEFAULT_STATE, PURGING, agent_files, remove_shared_directories
 from kairos_core.errors import KairosError, ServiceError
+from kairos_core.host.written_files import WrittenFiles
 from kairos_core.interfaces import Engine, Network
 from kairos_core.registry.builtin_names import SAVED_CONFIG_DIRECTORY
-from kairos_core.runtime.written_files import WrittenFiles
 from kairos_core.system.trees import delete_trees, explain_failure
 from kairos_sdk.firewall.port_filter import remove_port_filter
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from kairos_core import ControlError
-from kairos_core.runtime.written_files import copy_of
+from kairos_core.host.written_files import copy_of
 from kairos_fleet.apply.layers import Values, file_path
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.remote_client import RemoteClient

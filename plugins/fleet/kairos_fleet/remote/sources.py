@@ -15,7 +15,7 @@ from typing import Any
 
 from kairos_app.doctor.agent_log import agent_log
 from kairos_core import JobHost
-from kairos_core.runtime.written_files import WrittenFiles
+from kairos_core.host.written_files import WrittenFiles
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.service.supervisor import complete_program

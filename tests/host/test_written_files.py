@@ -6,7 +6,7 @@ import pytest
 
 from kairos_core import EngineError, SecretStr
 from kairos_core.config.machine_files import MachineFile
-from kairos_core.runtime.written_files import WrittenFiles
+from kairos_core.host.written_files import WrittenFiles
 from kairos_sdk.service.named_files import named_in
 
 
