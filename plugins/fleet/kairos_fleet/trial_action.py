@@ -221,7 +221,7 @@ class TrialAction(Action):
             return f"{_NOT_READY}{problem}"
         # The old Kubernetes process is ready too, until the agent has applied the new settings.
         if self._host.engine_state is not EngineState.READY:
-            return "the agent has not started Kubernetes yet; see its log"
+            return self._host.engine_error or "the agent has not started Kubernetes yet; see its log"
         return ""
 
 
