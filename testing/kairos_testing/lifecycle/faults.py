@@ -17,6 +17,7 @@ from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.new_bridge import require_same_problems
 from kairos_testing.lifecycle.notifications import add_destination, live_senders
 from kairos_testing.lifecycle.reporting import DISK_TIME, LOSS_TIME
+from kairos_testing.lifecycle.rollback import rolled_back_disk
 from kairos_testing.lifecycle.time_faults import OUTAGE, blackout, freeze, suspend, wrong_clock
 from kairos_testing.lifecycle.world import Disturbance, World
 
@@ -171,4 +172,5 @@ BETWEEN: dict[str, Disturbance] = {
     "long-power-cut": long_power_cut,
     "stopped-agent": stopped_agent,
     "new-laptop": new_laptop,
+    "rolled-back-disk": rolled_back_disk,
 }
