@@ -16,6 +16,9 @@ from kairos_testing.lifecycle.world import World
 INTERVAL = 1.0
 """Seconds between two writes. A shorter one finds shorter gaps, and costs CPU time in each trial."""
 
+WRITES = 120
+"""Attempts after which the client stops. Each write costs more than the last, and no time can be skipped meanwhile."""
+
 
 class Client:
     """Writes through any machine that serves the API, from a machine that no fault strikes."""
@@ -44,7 +47,7 @@ class Client:
             raise Violation(f"{len(lost)} of {len(self._acknowledged)} acknowledged writes are lost: {lost}")
 
     async def _keep_writing(self) -> None:
-        while True:
+        for _ in range(WRITES):
             for host in self._world.live:
                 if await self._write(f"https://{host.machine.ipv4}:6443"):
                     break
