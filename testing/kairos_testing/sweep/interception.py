@@ -102,7 +102,9 @@ class Interception:
 
     def _is_watched(self) -> bool:
         process = kernel.process
-        return bool(self._choose and kernel.thread) and process.computer.name in self._roles and _is_kairos(process)
+        if self._choose is None or kernel.thread is None or process.code is not None:  # the simulation itself acts
+            return False
+        return process.computer.name in self._roles and _is_kairos(process)
 
     def _interruptions(self) -> Sequence[Fault]:
         return _ON_LAPTOP if self._roles[kernel.process.computer.name] == "laptop" else _ON_NODE
