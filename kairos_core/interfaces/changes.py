@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
-__all__ = ["Change", "Effect", "MachineChange"]
+__all__ = ["Effect", "MachineChange", "SettingChange"]
 
 
 class Effect(StrEnum):
@@ -21,7 +21,7 @@ class Effect(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class SettingChange:
     """A changed setting, such as `--disable=traefik`. Neither text has a secret.
 
     `consequence` is a sentence without its full stop: what else happens, or why the change is refused and what to do.
@@ -33,6 +33,7 @@ class Change:
 
     @property
     def needs_backup(self) -> bool:
+        """True if the cluster is backed up before the change."""
         return self.effect in (Effect.BACKUP, Effect.PROCEDURE)
 
 

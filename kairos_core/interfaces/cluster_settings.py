@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any
 from urllib.parse import unquote
 
-from kairos_core.interfaces.changes import Change, MachineChange
+from kairos_core.interfaces.changes import MachineChange, SettingChange
 from kairos_core.model import Role
 from kairos_core.settings import SecretStr
 
@@ -80,7 +80,7 @@ class ClusterSettings(ABC):
         The keys are the dotted paths of lists and single values. Needs no installed engine.
         """
 
-    def changes(self, change: MachineChange) -> Sequence[Change] | None:
+    def changes(self, change: MachineChange) -> Sequence[SettingChange] | None:
         """Return what each changed setting takes, or None if the engine cannot tell. No I/O.
 
         Leave out a setting that the machine's Kubernetes does not depend on. Needs no installed engine.

@@ -16,7 +16,7 @@ from kairos_core.model import Address, EngineStatus, Finding, Inbound, NodePlan,
 if TYPE_CHECKING:
     from kairos_core.interfaces.backup_test import BackupTest
     from kairos_core.interfaces.certificates import Certificates
-    from kairos_core.interfaces.changes import Change
+    from kairos_core.interfaces.changes import SettingChange
     from kairos_core.interfaces.cluster_settings import ClusterSettings
     from kairos_core.interfaces.drainer import Drainer
     from kairos_core.interfaces.secrets_encryption import SecretsEncryption
@@ -193,7 +193,7 @@ class Engine(ABC):
         They may have been saved before the agent restarted.
         """
 
-    async def pending_changes(self, plan: NodePlan) -> Sequence[Change]:
+    async def pending_changes(self, plan: NodePlan) -> Sequence[SettingChange]:
         """Return what the user's settings would change in the installed Kubernetes. Raises EngineError.
 
         The node keeps its previous `arguments` if a change is refused, and takes a backup first if one needs that.

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 from kairos_core import EngineError, Role, SecretStr
-from kairos_core.interfaces.changes import Change, Effect, MachineChange
+from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
 from kairos_core.interfaces.cluster_settings import (
     EXTERNAL_DB,
     ClusterSetting,
@@ -140,7 +140,7 @@ class K3sClusterSettings(ClusterSettings):
             *(each for each in workers if each.scope is SettingScope.REGISTRATION),
         ]
 
-    def changes(self, change: MachineChange) -> Sequence[Change]:
+    def changes(self, change: MachineChange) -> Sequence[SettingChange]:
         before = _values(_flags_among(change.before, is_master=change.is_master))
         after = _values(_flags_among(change.after, is_master=change.is_master))
         if change.is_master:
@@ -213,7 +213,7 @@ def files_of(arguments: Iterable[Argument]) -> tuple[str, ...]:
     return tuple(path for path in paths if not _MADE_BY_K3S.fullmatch(path))
 
 
-def changes_of_own_flags(running: Sequence[str], launch: Launch, version: str) -> list[Change]:
+def changes_of_own_flags(running: Sequence[str], launch: Launch, version: str) -> list[SettingChange]:
     """Return what the user's flags would change in a server that was started with the arguments `running`."""
 
     def values(words: Iterable[str]) -> dict[str, str]:
@@ -271,7 +271,7 @@ def _values(arguments: Iterable[Argument]) -> dict[str, str]:
     }
 
 
-def _flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterable[Change]:
+def _flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterable[SettingChange]:
     def without_defaults(values: Mapping[str, str]) -> dict[str, str]:
         return {name: text for name, text in values.items() if text != _default(name)}
 

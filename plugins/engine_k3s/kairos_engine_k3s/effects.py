@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from kairos_core.interfaces.changes import Change, Effect, MachineChange
+from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
 from kairos_core.version import is_older, version_numbers
 from kairos_sdk.service.nested_settings import shown_value
 
@@ -114,7 +114,7 @@ def effect_of(name: str) -> Effect | None:
     return EFFECTS.get(name) or EFFECTS.get(name.partition("=")[0])
 
 
-def flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterator[Change]:
+def flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterator[SettingChange]:
     """Yield a change for each flag whose value differs. A flag that has its default value must be left out."""
     for name in sorted(before.keys() | after.keys()):
         old = before.get(name)
@@ -122,19 +122,21 @@ def flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: s
         if old == new:
             continue
         if refusal := _refusal(name, before, after, version):
-            yield Change(name, Effect.REFUSAL, refusal)
+            yield SettingChange(name, Effect.REFUSAL, refusal)
         elif name == "--flannel-backend":
-            yield Change(name, EFFECTS[name], _new_backend(old, new))
+            yield SettingChange(name, EFFECTS[name], _new_backend(old, new))
         elif new is None:
             yield _removal(name)
         elif name.startswith("--disable="):
             add_on = name.removeprefix("--disable=")
-            yield Change(name, Effect.BACKUP, f"k3s deletes {_ADD_ONS.get(add_on, 'the objects of that manifest')}")
+            yield SettingChange(
+                name, Effect.BACKUP, f"k3s deletes {_ADD_ONS.get(add_on, 'the objects of that manifest')}"
+            )
         else:  # nobody knows what a flag of a later k3s does to the data
-            yield Change(name, effect_of(name) or Effect.BACKUP, _CONSEQUENCES.get(name, ""))
+            yield SettingChange(name, effect_of(name) or Effect.BACKUP, _CONSEQUENCES.get(name, ""))
 
 
-def setting_changes(change: MachineChange) -> Iterator[Change]:
+def setting_changes(change: MachineChange) -> Iterator[SettingChange]:
     """Yield a change for each setting other than a flag that this machine's k3s depends on."""
     block = "k3s" if change.is_master else "k3s-agent"
     read = (*_READ_AT_START, *(f"{block}.{key}" for key in ("enabled", "env", "replace_args", "replace_env")))
@@ -145,10 +147,10 @@ def setting_changes(change: MachineChange) -> Iterator[Change]:
         if name == VERSION and new:
             yield from version_change(str(new), change.version)
         elif any(f"{name}.".startswith(f"{each}.") for each in read):
-            yield Change(name, Effect.RESTART)
+            yield SettingChange(name, Effect.RESTART)
 
 
-def version_change(wanted: str, installed: str) -> Iterator[Change]:
+def version_change(wanted: str, installed: str) -> Iterator[SettingChange]:
     """Yield the refusal of a new `k3s.install.version` for a machine whose k3s has run, unless it has that version."""
     if wanted == installed:
         return
@@ -157,7 +159,7 @@ def version_change(wanted: str, installed: str) -> Iterator[Change]:
     else:
         advice = f"To upgrade, with a backup and the masters first, run: kairos upgrade kubernetes {wanted}"
     reason = f"it chooses the version only for a new machine, and kairos upgrade kubernetes changes {installed}"
-    yield Change(VERSION, Effect.REFUSAL, f"{reason}. {advice}")
+    yield SettingChange(VERSION, Effect.REFUSAL, f"{reason}. {advice}")
 
 
 def late_encryption_problem(version: str) -> str:
@@ -188,15 +190,15 @@ def _refusal(name: str, before: Mapping[str, str], after: Mapping[str, str], ver
     return ""
 
 
-def _removal(name: str) -> Change:
+def _removal(name: str) -> SettingChange:
     effect = effect_of(name) or Effect.RESTART
     if name.startswith("--disable="):  # the backup is for an undo, which deletes the add-on again
-        return Change(name, effect, f"k3s installs {name.removeprefix('--disable=')} again")
+        return SettingChange(name, effect, f"k3s installs {name.removeprefix('--disable=')} again")
     if name.startswith(("--node-label=", "--node-taint=")):
-        return Change(name, effect, "it stays on the Node until you remove it with kubectl")
+        return SettingChange(name, effect, "it stays on the Node until you remove it with kubectl")
     if name in ("--docker", "--container-runtime-endpoint", "--snapshotter", "--node-name", "--with-node-id"):
-        return Change(name, effect, _CONSEQUENCES[name])
-    return Change(name, Effect.RESTART if effect is Effect.REFUSAL else effect)
+        return SettingChange(name, effect, _CONSEQUENCES[name])
+    return SettingChange(name, Effect.RESTART if effect is Effect.REFUSAL else effect)
 
 
 def _new_backend(old: str | None, new: str | None) -> str:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineError
-from kairos_core.interfaces.changes import Change
+from kairos_core.interfaces.changes import SettingChange
 from kairos_core.version import is_older, version_numbers
 from kairos_engine_k3s.binary import (
     MISSING,
@@ -102,7 +102,7 @@ class Installer:
             return installed
         return self._pinned_version() or installed
 
-    async def refused_change(self) -> list[Change]:
+    async def refused_change(self) -> list[SettingChange]:
         """Return the refusal of an `install.version` that has changed too late, if it has. Raises EngineError."""
         if await asyncio.to_thread(self._is_setting_late) and (installed := await self.upgrader.installed()):
             return list(version_change(self._install.version, installed))

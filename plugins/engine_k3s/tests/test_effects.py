@@ -14,7 +14,7 @@ from kairos_engine_k3s import K3sEngine
 from kairos_engine_k3s.arguments import CRITICAL
 from kairos_engine_k3s.effects import EFFECTS, effect_of, late_encryption_problem
 
-from kairos_core.interfaces.changes import Change, Effect, MachineChange
+from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
 from kairos_testing.k3s.flags import FLAGS
 
 VERSION = "v1.36.3+k3s1"
@@ -23,12 +23,12 @@ ENCRYPTION = "--secrets-encryption"
 
 def changes(
     before: Mapping[str, Any], after: Mapping[str, Any], *, is_master: bool = True, **more: Any
-) -> Sequence[Change]:
+) -> Sequence[SettingChange]:
     change = MachineChange(before=before, after=after, is_master=is_master, **{"version": VERSION} | more)
     return K3sEngine(root=Path("/nonexistent")).cluster_settings().changes(change)
 
 
-def of_flags(before: Sequence[str], after: Sequence[str], **more: Any) -> Sequence[Change]:
+def of_flags(before: Sequence[str], after: Sequence[str], **more: Any) -> Sequence[SettingChange]:
     return changes({"k3s.args": list(before)}, {"k3s.args": list(after)}, **more)
 
 
@@ -94,7 +94,7 @@ def test_a_machine_has_only_the_changes_that_its_k3s_reads() -> None:
 
 def test_a_changed_secret_is_a_change_that_does_not_show_it() -> None:
     [change] = of_flags(["--etcd-s3-secret-key=first"], ["--etcd-s3-secret-key=second"])
-    assert change == Change("--etcd-s3-secret-key", Effect.RESTART)
+    assert change == SettingChange("--etcd-s3-secret-key", Effect.RESTART)
 
 
 @pytest.mark.parametrize(

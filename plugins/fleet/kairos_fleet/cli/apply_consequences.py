@@ -9,7 +9,7 @@ from typing import Any
 
 from kairos_app.cli.output import printable
 from kairos_app.doctor.partial_config import combined_list, read_values
-from kairos_core.interfaces.changes import Change, Effect, MachineChange
+from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
 from kairos_core.interfaces.cluster_settings import ClusterSettings
 from kairos_fleet.apply.difference import OwnValues
 from kairos_fleet.apply.layers import Values, file_path
@@ -32,7 +32,7 @@ class Consequences:
     `has_files` is True if a file of `p2p.files` changes.
     """
 
-    changes: Mapping[Machine, Sequence[Change]] = field(default_factory=dict)
+    changes: Mapping[Machine, Sequence[SettingChange]] = field(default_factory=dict)
     is_known: bool = False
     has_files: bool = False
 
@@ -79,7 +79,7 @@ class Consequences:
         lines += dict.fromkeys(f"{each.name}: {each.consequence}." for each in self._all() if each.consequence)
         return [printable(line) for line in lines]
 
-    def _all(self, *, of_masters: bool = False) -> list[Change]:
+    def _all(self, *, of_masters: bool = False) -> list[SettingChange]:
         found = (changes for machine, changes in self.changes.items() if machine.is_master or not of_masters)
         return [each for changes in found for each in changes]
 
@@ -95,7 +95,7 @@ def find_consequences(
         return Consequences()
     shared = {name: each.shown for name, each in (definition.shared or {}).items()}
 
-    def changes(machine: Machine, own: OwnValues) -> Sequence[Change] | None:
+    def changes(machine: Machine, own: OwnValues) -> Sequence[SettingChange] | None:
         before, after = (_in_force(each, own) for each in values[machine])
         return settings.changes(
             MachineChange(
@@ -103,7 +103,7 @@ def find_consequences(
             )
         )
 
-    def of(machine: Machine) -> Sequence[Change] | None:
+    def of(machine: Machine) -> Sequence[SettingChange] | None:
         found = changes(machine, {})
         old, new = values[machine]
         if found is None or not machine.kubernetes:  # a Kubernetes that has not started takes any setting
