@@ -38,7 +38,7 @@ class WrittenFiles:
 
     def __init__(self, state: Path, config_paths: Sequence[str] = ()) -> None:
         self._record = state / RECORD
-        self._own_places = (state, *config_paths)
+        self._own_places = (state, *map(Path, config_paths))
 
     def converge(self, files: Sequence[MachineFile]) -> None:
         """Write these files, and remove the others that Kairos has written. Raises EngineError."""
@@ -92,7 +92,7 @@ class WrittenFiles:
         """Raise EngineError if no file may be written to this path."""
         path = Path(name)
         real = path.parent.resolve() / path.name
-        is_own = any(real.is_relative_to(Path(each).resolve()) for each in self._own_places)
+        is_own = any(real.is_relative_to(each.resolve()) for each in self._own_places)
         reason = "belongs to Kairos" if is_own else why_refused(str(real))
         if not reason and path.exists() and not path.is_file():
             reason = "is not a regular file"

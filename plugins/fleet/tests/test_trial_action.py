@@ -36,7 +36,7 @@ async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path,
             trial.reject()  # as the watchdog does when the time is over
         return answer
 
-    host = SimpleNamespace(state_directory=tmp_path, is_member=lambda _: True, is_alive=is_alive)
+    host = SimpleNamespace(config_paths=(), state_directory=tmp_path, is_member=lambda _: True, is_alive=is_alive)
     action = settings_action(host)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     trial.begin([], {"order": "a/1", "peers": [peer], "witnesses": {}, "was_ready": False})
@@ -46,7 +46,7 @@ async def test_a_machine_that_recovers_too_late_reports_the_time_limit(tmp_path,
 
 async def test_a_change_is_not_confirmed_while_kubernetes_runs_with_its_previous_arguments(tmp_path, monkeypatch):
     host, trial = (
-        SimpleNamespace(state_directory=tmp_path, arguments_error="unknown flag", is_alive=bool),
+        SimpleNamespace(config_paths=(), state_directory=tmp_path, arguments_error="unknown flag", is_alive=bool),
         Trial(tmp_path),
     )
     action = settings_action(host)
@@ -59,7 +59,9 @@ async def test_a_change_is_not_confirmed_while_kubernetes_runs_with_its_previous
 
 async def test_settings_are_not_confirmed_if_the_api_server_then_has_other_data(tmp_path, monkeypatch):
     ready = EngineStatus(EngineState.READY)
-    host = SimpleNamespace(state_directory=tmp_path, is_alive=bool, engine_state=ready.state, me=Member(None))
+    host = SimpleNamespace(
+        config_paths=(), state_directory=tmp_path, is_alive=bool, engine_state=ready.state, me=Member(None)
+    )
     host.engine, trial = SimpleNamespace(status=lambda: asyncio.sleep(0, ready)), Trial(tmp_path)
     action = settings_action(host)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
@@ -72,7 +74,11 @@ async def test_settings_are_not_confirmed_if_the_api_server_then_has_other_data(
 
 async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypatch):
     monkeypatch.setattr(trial_action, "POLL", 0)
-    trial, action, looks = Trial(tmp_path), settings_action(SimpleNamespace(state_directory=tmp_path)), []
+    trial, action, looks = (
+        Trial(tmp_path),
+        settings_action(SimpleNamespace(config_paths=(), state_directory=tmp_path)),
+        [],
+    )
     trial.begin([], {"order": "start-1/0"})
 
     async def observe():
@@ -91,7 +97,7 @@ async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypa
 
 
 async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_turn(tmp_path, monkeypatch):
-    action = settings_action(SimpleNamespace(state_directory=tmp_path))
+    action = settings_action(SimpleNamespace(config_paths=(), state_directory=tmp_path))
     monkeypatch.setattr(action, "content_for", lambda *_: asyncio.sleep(0, b"for the new role"))
     monkeypatch.setattr(action, "_validate", lambda: asyncio.sleep(0))
     monkeypatch.setattr(action, "_observe", lambda: asyncio.sleep(0, {}))
@@ -103,7 +109,7 @@ async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_tu
 
 
 async def test_settings_are_applied_again_if_the_role_changes_during_their_trial(tmp_path, monkeypatch):
-    action = settings_action(SimpleNamespace(state_directory=tmp_path))
+    action = settings_action(SimpleNamespace(config_paths=(), state_directory=tmp_path))
     order = SimpleNamespace(id="a", attempt=1, target={}, source="")
     view = SimpleNamespace(me=None, orders={"settings": order}, step=lambda *_: Step.APPLYING)
     action._fleet.rollouts = SimpleNamespace(view=lambda: view)
@@ -125,7 +131,10 @@ async def test_settings_are_applied_again_if_the_role_changes_during_their_trial
 
 
 async def test_a_first_start_gives_way_to_a_trial_that_a_rollout_has_begun_meanwhile(tmp_path, monkeypatch):
-    trial, action = Trial(tmp_path), settings_action(SimpleNamespace(state_directory=tmp_path), FirstSettings)
+    trial, action = (
+        Trial(tmp_path),
+        settings_action(SimpleNamespace(config_paths=(), state_directory=tmp_path), FirstSettings),
+    )
 
     async def validate():
         trial.begin([], {"order": "a/1"})
