@@ -9,7 +9,7 @@ import heapq
 from collections import Counter
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from kairos_apps.listing import MAX_OUTAGES, outages_in
@@ -74,6 +74,9 @@ class Outages:
     def observe(self, host: str, report: Report | None, now: float) -> None:
         """Take in the report on a host or a workload, or None if it is gone."""
         outage = self._outages.get(host)
+        if outage and outage.is_named and report and report.state is State.UNKNOWN and report.remedy:
+            # Without a remedy, it is of a kind that Kairos can never check, so no good news would follow.
+            report = replace(report, state=outage.report.state, reason=f"no recovery was seen: {report.reason}")
         if report is not None and report.state in _BROKEN:
             began = now - GRACE if host in self._named_before else now
             outage = self._outages.setdefault(host, _Outage(report, began))

@@ -38,6 +38,17 @@ def test_an_outage_is_written_once_and_withdrawn_once():
     assert play((0, "down"), (100, "ready")) == [(GRACE, "down"), (100 + RECOVERY, "")]
 
 
+@pytest.mark.parametrize(("remedy", "is_over"), [("kairos status", False), ("", True)])
+def test_an_outage_outlasts_a_doubt_unless_the_application_can_never_be_checked(remedy, is_over):
+    outages = Outages(None, 0)
+    outages.observe("shop", Report(host="shop", state=State.DOWN), 0)
+    outages.update(GRACE)
+    outages.observe("shop", Report(host="shop", state=State.UNKNOWN, reason="its node is silent", remedy=remedy), 100)
+    outages.update(200)
+    named = [each.reason for each in outages_in(outages.entry or {})]
+    assert named == ([] if is_over else ["no recovery was seen: its node is silent"])
+
+
 def test_a_crashing_pod_stays_named_while_it_restarts():
     steps = [(0, "down"), (10, "ready"), (11, "starting"), (12, "down"), (40, "ready"), (41, "starting"), (60, "down")]
     assert play(*steps) == [(GRACE, "down")]

@@ -3,13 +3,13 @@
 import asyncio
 import json
 import shlex
-from contextlib import closing
+from contextlib import asynccontextmanager, closing
 
 import pytest
 
 from kairos_app.api.client import ApiClient
 from kairos_testing.agents import SOCKET, Network, launch, until
-from kairos_testing.kubernetes import Kubectl
+from kairos_testing.kubernetes import K3sRelease, Kubectl
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object
 from kairos_testing.kubernetes.kubectl import eventually
@@ -35,6 +35,13 @@ REASONS = {
     "CronJob default/dump": "BackoffLimitExceeded",
     "blog.example.org": "answers with the status 502",
     "secure.example.org": "answers with the status 502",
+}
+
+MISSING_CHART = {
+    "apiVersion": "helm.cattle.io/v1",
+    "kind": "HelmChart",
+    "metadata": {"name": "missing", "namespace": "kube-system"},
+    "spec": {"chart": "https://%{KUBERNETES_API}%/static/charts/missing.tgz"},
 }
 
 
@@ -79,15 +86,21 @@ async def until_found(agent, reasons):
         return await eventually(check, TIMEOUT)
 
 
-async def test_a_crash_loop_a_failed_cron_job_and_a_bad_gateway_are_found(forks):
-    distribution = await distribution_with_addons()
+@asynccontextmanager
+async def one_machine(distribution, forks):
     async with Lab(1, forks=forks, containers=True) as lab, logs_on_failure(lab):
         [node] = lab.machines
         await distribution.install(node)
         sections = distribution.sections(elects=False)
         [agent] = await launch([node], Network.new(1), sections=sections, plugins={"engine": distribution.engine})
         await until([agent], are_ready, TIMEOUT, "Kubernetes is ready")
-        kubectl = Kubectl(node, distribution.admin_kubeconfig)
+        yield agent, Kubectl(node, distribution.admin_kubeconfig)
+
+
+async def test_a_crash_loop_a_failed_cron_job_and_a_bad_gateway_are_found(forks):
+    distribution = await distribution_with_addons()
+    async with one_machine(distribution, forks) as (agent, kubectl):
+        node = agent.machine
         await eventually(lambda: kubectl.apply(*objects()), TIMEOUT)
         await provide_ingress(distribution, kubectl)
 
@@ -102,3 +115,26 @@ async def test_a_crash_loop_a_failed_cron_job_and_a_bad_gateway_are_found(forks)
         await kubectl.run("patch", "service", "blog", '--patch={"spec": {"ports": [{"port": 80, "targetPort": 8080}]}}')
         await kubectl.run("scale", "deployment/mqtt", "--replicas=0")
         await until_found(agent, {})
+
+
+async def test_a_failing_chart_is_found_and_no_application_is_ready_without_traefik(forks):
+    distribution = await distribution_with_addons()
+    if not isinstance(distribution, K3sRelease):
+        pytest.skip("not run: only k3s installs Traefik with a HelmChart")
+    async with one_machine(distribution, forks) as (agent, kubectl):
+
+        async def require_state(state):
+            rows = json.loads(await kairos(agent.machine, "open", "--json"))
+            if [each["state"] for each in rows] != [state]:
+                await asyncio.sleep(5)
+                raise LabError(json.dumps(rows, indent=1))
+
+        await eventually(lambda: kubectl.apply(*application("shop")[1:], ingress("shop", "shop")), TIMEOUT)
+        await provide_ingress(distribution, kubectl)
+        await eventually(lambda: require_state("ready"), TIMEOUT)
+
+        await kubectl.run("delete", "helmchart", "traefik", "--namespace", "kube-system", "--wait=false")
+        await kubectl.apply(MISSING_CHART)
+        await eventually(lambda: require_state("down"), TIMEOUT)
+        reasons = {"shop.example.org": "no ingress controller runs", "Job kube-system/helm-install-missing": "pod "}
+        await until_found(agent, reasons)
