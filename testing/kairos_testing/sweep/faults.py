@@ -45,7 +45,7 @@ async def _close_lid(world: World) -> None:
     with world.terminal.unattended(True):
         await world.laptop.machine.suspend()  # type: ignore[attr-defined]
         await _last(world, "the laptop sleeps", LID_TIME)
-        await world.laptop.machine.resume()  # type: ignore[attr-defined]
+        await world.laptop.machine.resume()
         await asyncio.sleep(2 * world.pause)  # the terminal must look once more
 
 

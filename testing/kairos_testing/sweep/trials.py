@@ -13,6 +13,7 @@ import traceback
 from collections import Counter
 from collections.abc import Sequence
 from random import Random
+from typing import Any
 
 from kairos_testing.lab import LabError
 from kairos_testing.lifecycle.checking import check
@@ -97,7 +98,8 @@ class Trials:
     async def _run_command(self) -> Outcome:
         world = self._world
         command, ending = await world.terminal.start(*self._operation.words)
-        await asyncio.wait([ending, self._victim], return_when=asyncio.FIRST_COMPLETED)
+        awaited: list[asyncio.Future[Any]] = [ending, self._victim]
+        await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
         await asyncio.wait([self._victim], timeout=AFTERMATH)
         self._interception.stop()
         if (trial := self._trial) is None:
