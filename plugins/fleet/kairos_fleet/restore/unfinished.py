@@ -13,11 +13,9 @@ from kairos_fleet.restore import returning_masters
 from kairos_fleet.restore.returning_masters import ReturningMasters
 from kairos_fleet.restore_requests import REBUILD_PREFIX
 
-DELAY = 900.0
-"""Seconds until a notification. The findings also appear while the command runs, which usually takes less."""
-
-_RESTORE_UNFINISHED = FindingKind("restore-unfinished", delay=DELAY)
-_REBUILD_UNFINISHED = FindingKind("rebuild-unfinished", delay=DELAY)
+# The findings also appear while the command runs, which usually takes less than this delay of their notification.
+_RESTORE_UNFINISHED = FindingKind("restore-unfinished", delay=900)
+_REBUILD_UNFINISHED = FindingKind("rebuild-unfinished", delay=900)
 
 
 def unfinished_work(host: JobHost, cluster: ClusterInfo) -> Iterator[Finding]:
