@@ -1,4 +1,4 @@
-# Puts every node of a cluster into the VPN of a token: docs/how-to/share-a-service.md
+# Puts every node of a cluster into the VPN of a token: docs/how-to/forward-a-port.md
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: kairos-vpn, namespace: kube-system}

@@ -35,9 +35,9 @@ def read_sample(page):
     return sample
 
 
-def require_sample(page, printed, *, in_any_order=False):
+def require_sample(page, printed, *, position=0, in_any_order=False):
     """Fail unless the page shows this output. Use `in_any_order` where machines work at the same time."""
-    _, shown = read_sample(page)
+    _, shown = read_samples(page)[position]
     assert matches(shown, printed, in_any_order=in_any_order), f"update the sample in {page}. The output is:\n{printed}"
 
 

@@ -24,10 +24,10 @@ IN_VIRTUAL_TIME = (
     "docs/how-to/lost-master.md",
 )
 IN_SYSTEM_TESTS = {
-    "docs/how-to/adopt-k3s.md": "tests/system/deploy/test_adoption.py",
-    "docs/how-to/deploy.md": "tests/system/deploy/test_deploy.py",
-    "docs/how-to/without-internet.md": "plugins/deploy/tests/test_fetch.py",
-    "docs/how-to/test-a-cluster.md": "tests/system/kubernetes/test_kubernetes_smoke.py",
+    "docs/how-to/adopt-k3s.md": ["tests/system/deploy/test_adoption.py"],
+    "docs/how-to/deploy.md": ["tests/system/deploy/test_deploy.py", "tests/system/kubernetes/test_kubernetes_smoke.py"],
+    "docs/how-to/operator-key.md": ["tests/system/deploy/test_team.py"],
+    "docs/how-to/without-internet.md": ["plugins/deploy/tests/test_fetch.py"],
 }
 """The samples that need SSH, a server or real pods, and the tests that check them."""
 
@@ -98,8 +98,8 @@ def test_every_sample_has_a_test():
         *IN_VIRTUAL_TIME,
         *IN_SYSTEM_TESTS,
     }
-    for page, test in IN_SYSTEM_TESTS.items():
-        assert f'"{page}"' in (ROOT / test).read_text()
+    for page, tests in IN_SYSTEM_TESTS.items():
+        assert all(f'"{page}"' in (ROOT / each).read_text() for each in tests)
 
 
 SHOWN = "NAME    STATE  KAIROS\nnode-1  ready  0.7.0\n…\nBackup 3f9a0c1d is on 10.0.0.11.\n"

@@ -19,7 +19,7 @@ from tests.system.deploy.conftest import ARCH, K3S, ROOT, TIMEOUT, UID
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
 
-PAGE = (ROOT / "docs/how-to/team.md").read_text()
+PAGES = "".join((ROOT / page).read_text() for page in ("docs/how-to/team.md", "docs/how-to/operator-key.md"))
 HOME = "/var/lib/kairos/home"
 FILES = f"{HOME}/.config/kairos"
 NODES = ("node-1", "node-2", "node-3")
@@ -27,7 +27,7 @@ NODES = ("node-1", "node-2", "node-3")
 
 def blocks_below(heading):
     """Return the blocks of commands below a heading of the page."""
-    section = re.search(rf"(?ms)^#+ {heading}$(.*?)^#", PAGE)[1]
+    section = re.search(rf"(?ms)^#+ {heading}$(.*?)^#", PAGES)[1]
     return [
         [line.strip() for line in each.strip().splitlines()] for each in re.findall(r"(?s)```sh\n(.*?)```", section)
     ]
@@ -160,7 +160,7 @@ async def remove_alice(bob, online, workers):
     await bob.sh(create)  # he starts again from the top
     said = await bob.sh(f"{adopt} --yes")
     _, _, remaining = said.partition("Whoever has the former key still has:")
-    for line in re.search(r"(?s)still has:\n(.*?)```", PAGE)[1].splitlines():
+    for line in re.search(r"(?s)still has:\n(.*?)```", PAGES)[1].splitlines():
         assert line.strip(" …") in remaining
     assert f"have not confirmed the new key: {workers[0]}" in remaining
     assert "kairos vpn peer remove tablet" in remaining

@@ -16,4 +16,4 @@ async def test_two_machines_with_one_token_form_a_cluster_whose_pods_reach_each_
     async with cluster_of(forks, 2, elects=False) as cluster:
         await eventually(lambda: cluster.kubectl.get("storageclass", "local-path"), TIMEOUT)
         output = await kairos(cluster.laptop, "cluster", "test", f"--image={BUSYBOX}", "--timeout=5m")
-    require_sample("docs/how-to/test-a-cluster.md", output, in_any_order=True)  # any node may get the claim
+    require_sample("docs/how-to/deploy.md", output, position=1, in_any_order=True)  # any node may get the claim
