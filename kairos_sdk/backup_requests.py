@@ -11,6 +11,7 @@ from kairos_core import JobHost
 from kairos_sdk.peers.entries import publish_entry
 
 TOPIC = "backup-requests"
+"""The topic in which a master asks for a backup of the cluster, as after the move of a volume."""
 
 
 def request_backup(host: JobHost) -> None:

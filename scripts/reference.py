@@ -88,7 +88,8 @@ def routes() -> Iterator[str]:
         if not route.is_static:
             fields = ", ".join(f"`{name}`" for name in field_names(route.answer))
             token = " (needs the token)" if route.is_secret else ""
-            yield f"| `{route.method} {route.path}` | {inline(route.summary)}{token} | {fields} |"
+            purpose = f"{inline(route.summary)}{token}<br>{inline(route.details)}".removesuffix("<br>")
+            yield f"| `{route.method} {route.path}` | {purpose} | {fields} |"
 
 
 def field_names(shape: object) -> list[str]:

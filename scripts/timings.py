@@ -3,6 +3,11 @@
     pytest --times build/test-times.csv
 
 Both times include the test's fixtures, so a shared fixture counts for the first test that uses it.
+
+The CPU time includes every process that a test starts, also in its labs. These are not counted:
+- the collection of the tests, and the kernel's own threads;
+- what a test starts through `sudo` or another setuid program;
+- the processes of labs, if the kernel refuses `perf_event_open`, as in most containers. The summary then says so.
 """
 
 from __future__ import annotations

@@ -366,7 +366,7 @@ def test_the_reference_names_the_conformance_check_of_every_plugin_kind() -> Non
 
 
 def test_the_limits_in_the_reference_are_those_of_the_code() -> None:
-    documented = {name: cells[0] for name, cells in rows(DOCS / "reference" / "ledger.md").items() if "." in name}
+    documented = {name: cells[0] for name, cells in rows(DOCS / "reference" / "limits.md").items() if "." in name}
     assert len(documented) > 8
     for name, value in documented.items():
         module, _, constant = name.rpartition(".")
@@ -392,15 +392,6 @@ def test_every_dependency_is_explained() -> None:
         for requirement in tomllib.loads(project.read_text())["project"]["dependencies"]:
             name = re.split(r"[<>=\[]", requirement)[0]
             assert name == "kairos-core" or f"`{name}`" in text, f"{name_of(project)}: {name}"
-
-
-def test_every_design_decision_is_listed_in_the_index() -> None:
-    index = rows_of_links(DOCS / "decisions" / "README.md")
-    assert {page.name for page in (DOCS / "decisions").glob("*.md")} - {"README.md"} == index
-
-
-def rows_of_links(page: Path) -> set[str]:
-    return {target for target in links(page) if "/" not in target}
 
 
 def test_no_alias_or_command_is_left_out_of_the_command_reference() -> None:

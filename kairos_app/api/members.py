@@ -51,4 +51,16 @@ async def _members(call: Call) -> Response:
     return json_response(call.control.members())
 
 
-OPERATIONS = (Route("GET", "/api/v1/members", _members, "Members, and machines pending approval", MembersShape),)
+OPERATIONS = (
+    Route(
+        "GET",
+        "/api/v1/members",
+        _members,
+        "Members, and machines pending approval",
+        MembersShape,
+        details=(
+            "`members` are the machines that would get the new secret in a rotation. `eras` are the "
+            "versions of the secret. `visitors` are the machines that wait for approval."
+        ),
+    ),
+)

@@ -125,5 +125,15 @@ OPERATIONS = (
     Route("GET", _REPLACEMENT, _replacement, "The plan and progress of a replacement", ReplacementShape),
     Route("POST", _REPLACEMENT, _replace, "Replace a dead machine", ReplacementShape, dict[str, str]),
     Route("GET", "/api/v1/machines/{node}/removal", _removal, "The plan and progress of a removal", RemovalShape),
-    Route("POST", "/api/v1/machines/{node}/leave", _ask_to_leave, "Remove a machine", dict[str, str]),
+    Route(
+        "POST",
+        "/api/v1/machines/{node}/leave",
+        _ask_to_leave,
+        "Remove a machine",
+        dict[str, str],
+        details=(
+            'Removes a machine; returns `{"peer"}`. It fails with 409 if you send it to a worker, if the '
+            "network has an operator key, or if the cluster would not survive the removal."
+        ),
+    ),
 )

@@ -43,6 +43,8 @@ def _describe(operation: Route, schemas: dict[str, Any], error: dict[str, Any]) 
             "default": {"description": "An error", "content": {"application/json": {"schema": error}}},
         },
     }
+    if operation.details:
+        described["description"] = operation.details
     if operation.takes_body:
         media = "application/octet-stream" if operation.body is bytes else "application/json"
         content = {media: {"schema": _schema(operation.body, schemas)}}

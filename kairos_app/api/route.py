@@ -78,6 +78,7 @@ class Route:
     _: KW_ONLY
     is_static: bool = False  # a file of a web page: needs no token, not in openapi.json
     max_body: int | None = None  # bytes of the request body, instead of 64 KiB
+    details: str = ""  # what the summary and the types do not say, in Markdown
 
     @property
     def takes_body(self) -> bool:

@@ -44,6 +44,24 @@ async def _create_session(call: Call) -> Response:
 
 
 OPERATIONS = (
-    Route("POST", "/api/v1/sign-in-links", _create_link, "Create a sign-in link", dict[str, str], dict[str, int]),
-    Route("POST", SESSION_PATH, _create_session, "Exchange a sign-in code for a session token", dict[str, str]),
+    Route(
+        "POST",
+        "/api/v1/sign-in-links",
+        _create_link,
+        "Create a sign-in link",
+        dict[str, str],
+        dict[str, int],
+        details='Works only on the socket. It accepts `{"uid"}`, and returns a `url` with a single-use code.',
+    ),
+    Route(
+        "POST",
+        SESSION_PATH,
+        _create_session,
+        "Exchange a sign-in code for a session token",
+        dict[str, str],
+        details=(
+            "Takes the code of a sign-in link as its token, and returns a session `token`. The local user "
+            "who has signed in can send it instead of the API token."
+        ),
+    ),
 )

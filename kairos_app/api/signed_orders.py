@@ -213,14 +213,84 @@ async def _give(call: Call) -> Response:
 
 
 OPERATIONS = (
-    Route("GET", "/api/v1/contact", _contact, "Bring a bridge up to date from a machine", ContactShape),
-    Route("GET", "/api/v1/backup-key", _backup_key, "The key without an operator key", BackupKeyShape, is_secret=True),
-    Route("GET", "/api/v1/orders", _orders, "The operator key and the signed orders", OrdersShape),
-    Route("PUT", "/api/v1/orders", _give, "Submit signed orders", dict[str, int], SignedOrders),
+    Route(
+        "GET",
+        "/api/v1/contact",
+        _contact,
+        "Bring a bridge up to date from a machine",
+        ContactShape,
+        details=(
+            "A bridge exchanges its ledger with a machine, which may take 25 s. `has_contact` is false if none answers."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/backup-key",
+        _backup_key,
+        "The key without an operator key",
+        BackupKeyShape,
+        is_secret=True,
+        details=(
+            "`seed` is the secret key of the backups that were taken without an operator key. It is "
+            "derived from the token."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/orders",
+        _orders,
+        "The operator key and the signed orders",
+        OrdersShape,
+        details=(
+            "`network` and `operator` are null without an operator key. `former` lists the earlier "
+            "operator keys, and `inherited` lists their orders that still apply. `disagreement` is null "
+            "if all machines have the same key as this node."
+        ),
+    ),
+    Route(
+        "PUT",
+        "/api/v1/orders",
+        _give,
+        "Submit signed orders",
+        dict[str, int],
+        SignedOrders,
+        details=(
+            'Stores signed orders, all or none: `{"orders": [BASE64, …]}`. A bridge answers when a '
+            "machine has saved them."
+        ),
+    ),
     Route(
         "GET", "/api/v1/drafts/nodes/{node}", _subject, "The facts needed to sign an order about a node", SubjectShape
     ),
-    Route("GET", "/api/v1/drafts/cluster", _undisputed, "The cluster to confirm", ClusterDraft | None),
-    Route("POST", "/api/v1/drafts/cluster", _next_generation, "Draft a new cluster", ClusterDraft, GenerationWish),
-    Route("POST", "/api/v1/cluster/continue", _continue, "Change the cluster's masters", ClusterDraft, ClusterChange),
+    Route(
+        "GET",
+        "/api/v1/drafts/cluster",
+        _undisputed,
+        "The cluster to confirm",
+        ClusterDraft | None,
+        details=(
+            "Returns the unsigned order that confirms the cluster, or null if the cluster is confirmed or disputed."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/drafts/cluster",
+        _next_generation,
+        "Draft a new cluster",
+        ClusterDraft,
+        GenerationWish,
+        details='Returns the unsigned order for a new generation; accepts `{"force": false}`.',
+    ),
+    Route(
+        "POST",
+        "/api/v1/cluster/continue",
+        _continue,
+        "Change the cluster's masters",
+        ClusterDraft,
+        ClusterChange,
+        details=(
+            'Changes the masters; accepts `{"after": 1, "add": [NODE]}`. With an operator key, it only '
+            "returns the unsigned order."
+        ),
+    ),
 )

@@ -176,16 +176,63 @@ _NETWORK = "/api/v1/networks/{network}"
 _ENTRY = "/api/v1/ledger/{bucket}/{key}"
 
 OPERATIONS = (
-    Route("GET", "/api/v1/status", _status, "The state of this node and its network", StatusShape),
-    Route("GET", "/api/v1/machines", _machines, "The nodes of the network", list[MachineShape]),
-    Route("GET", "/api/v1/history", _history, "Recent events of the cluster", list[EventShape]),
+    Route(
+        "GET",
+        "/api/v1/status",
+        _status,
+        "The state of this node and its network",
+        StatusShape,
+        details=(
+            "`verdict`, `findings` and `warnings` are findings. `expected` is the number of nodes that "
+            "the network token names, or 0. `milestones` are Unix times."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/machines",
+        _machines,
+        "The nodes of the network",
+        list[MachineShape],
+        details=(
+            "`kind` is `node` or `operator`. `state` is one of the states. `silent_since` is a Unix time, "
+            "or null unless this agent saw the machine go offline. `path` is this node's path to the "
+            "machine."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/history",
+        _history,
+        "Recent events of the cluster",
+        list[EventShape],
+        details="Returns the last 100 events since this agent started, oldest first.",
+    ),
     Route("GET", "/api/v1/plugins", _plugins, "The plugins of this node", list[dict[str, str]]),
-    Route("GET", "/api/v1/ledger", _ledger, "All buckets", dict[str, dict[str, Any]]),
+    Route(
+        "GET",
+        "/api/v1/ledger",
+        _ledger,
+        "All buckets",
+        dict[str, dict[str, Any]],
+        details="Returns `{bucket: {key: value}}`.",
+    ),
     Route("GET", "/api/v1/ledger/{bucket}", _bucket, "The entries of a bucket", dict[str, Any]),
     Route("GET", _ENTRY, _entry, "One entry", EntryShape),
     Route("PUT", _ENTRY, _put, "Write an entry; responds when it is saved", EntryShape, Any),
     Route("DELETE", _ENTRY, _delete, "Delete an entry"),
-    Route("GET", "/api/v1/events", _events, "Changes of the ledger", EntryShape, media="text/event-stream"),
+    Route(
+        "GET",
+        "/api/v1/events",
+        _events,
+        "Changes of the ledger",
+        EntryShape,
+        media="text/event-stream",
+        details=(
+            "Sends each later change as a server-sent `change` event, with null for a deletion. It also "
+            "sends a comment at least every 15 s. `?bucket=NAME` selects one bucket. After reconnecting, "
+            "read the ledger again."
+        ),
+    ),
     Route(
         "GET",
         "/api/v1/kubeconfig",
@@ -193,12 +240,66 @@ OPERATIONS = (
         "The cluster's kubeconfig",
         is_secret=True,
         media="application/yaml",
+        details=(
+            "Returns a kubeconfig. For a request on the socket or on loopback, its server is the local "
+            "load balancer; otherwise it is a master. `?direct=true` always selects a master or the "
+            "elastic IP, and `?direct=false` the load balancer. Without an operator key, `?ask=true` "
+            "makes a worker ask the masters for it; repeat the request until it succeeds."
+        ),
     ),
-    Route("GET", "/api/v1/kubectl-port", _port_readiness, "Whether kubectl can use this bridge", PortReadiness),
-    Route("PUT", "/api/v1/roles/{node}", _set_role, "Set a node's role", dict[str, str], RoleWish),
-    Route("GET", _NETWORK, _network, "The state of a network plugin", dict[str, Any]),
-    Route("POST", _NETWORK, _order, "Send a request to a network plugin", dict[str, Any], dict[str, Any]),
-    Route("GET", "/api/v1/doctor", _doctor, "Health checks, with suggested fixes", list[FindingShape]),
+    Route(
+        "GET",
+        "/api/v1/kubectl-port",
+        _port_readiness,
+        "Whether kubectl can use this bridge",
+        PortReadiness,
+        details=(
+            "`problem` is empty if kubectl can connect through this bridge. Otherwise, `seconds` says how "
+            "long the problem has lasted."
+        ),
+    ),
+    Route(
+        "PUT",
+        "/api/v1/roles/{node}",
+        _set_role,
+        "Set a node's role",
+        dict[str, str],
+        RoleWish,
+        details='Accepts `{"role": "master"}`. With an operator key, it needs a signed order.',
+    ),
+    Route(
+        "GET",
+        _NETWORK,
+        _network,
+        "The state of a network plugin",
+        dict[str, Any],
+        details="For `vpn` and `wireguard`, returns `interface`, `address`, `port`, `mtu`, counts, `members`.",
+    ),
+    Route(
+        "POST",
+        _NETWORK,
+        _order,
+        "Send a request to a network plugin",
+        dict[str, Any],
+        dict[str, Any],
+        details=(
+            'For the VPN, `{"exit": "…"}` selects an exit node (null: none). `{"peer_add": {…}}` adds a '
+            'guest, whose `"allow"` is a list of rules. To give an existing name a new key, add '
+            '`"replace": true`. `{"peer_show": {"name": "…"}}` returns a guest\'s settings. Add its '
+            '`"private_key"` to either request to get its `file` and its `qr_code`. `{"peer_remove": '
+            '{"name": "…"}}` removes a guest. On a bridge, add `"via": NODE` to name the guest\'s node. '
+            "The answer for a guest has `warnings`, which maps a code to a text for each thing that will "
+            "not work."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/doctor",
+        _doctor,
+        "Health checks, with suggested fixes",
+        list[FindingShape],
+        details="Returns this agent's findings.",
+    ),
     Route(
         "POST",
         "/api/v1/cluster/new-generation",
@@ -206,7 +307,30 @@ OPERATIONS = (
         "Abandon the cluster and elect a new one",
         dict[str, int],
         GenerationWish,
+        details=(
+            'Accepts `{"force": false}`, returns `{"generation": 2}`. It fails with 409 while a master is '
+            'ready, unless you send `"force": true` to a master.'
+        ),
     ),
-    Route("POST", "/api/v1/leave", _leave, "Remove this machine permanently", dict[str, str], LeaveWish),
-    Route("POST", "/api/v1/cluster/adopt", _adopt, "Move this node to another cluster", dict[str, str], ClusterWish),
+    Route(
+        "POST",
+        "/api/v1/leave",
+        _leave,
+        "Remove this machine permanently",
+        dict[str, str],
+        LeaveWish,
+        details=(
+            'Accepts `{"force": false}`, returns `{"peer"}`; `phase` becomes `leaving`, then `left`. It '
+            "fails with 409 on a master that the cluster needs, unless forced."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/cluster/adopt",
+        _adopt,
+        "Move this node to another cluster",
+        dict[str, str],
+        ClusterWish,
+        details='Moves this node to `{"cluster_id": "…"}`.',
+    ),
 )

@@ -23,6 +23,7 @@ from kairos_sdk.findings import details_of, read_details
 from kairos_sdk.text import clean
 
 TOPIC = "findings"
+"""The topic of a node's local `problems`. A master adds `of_jobs`, the findings that a bridge may lack."""
 
 SETTLING = 60.0
 """Seconds for which a problem must last if a restart or the loss of another machine may explain it."""

@@ -1,6 +1,9 @@
 """Gives a new version of Kairos the machine's choice of plugins, before that version becomes the current one.
 
 Only the new tree changes, so going back to the previous version also brings back its plugins.
+
+The choice is not in the settings, so one rename changes the version and its plugins together, and a rollback needs no
+second step. `--with-plugin` is written into a copy of the archive, which needs no new kind of rollout.
 """
 
 from __future__ import annotations

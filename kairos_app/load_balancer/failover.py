@@ -1,7 +1,7 @@
 """Keeps the clients of the Kubernetes API on this machine working when a master is lost.
 
 It closes their connections to a dead master, and serves one local address that leads to a live master.
-See docs/decisions/connections.md.
+See docs/explanation/vpn.md.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 A lost packet tells nothing about speed, but a late answer does: the peer, this node or the path is overloaded, and
 retrying sooner only adds to the load. One slow peer lengthens only its own timeouts. When several are slow, the cause
 is probably shared, and all timeouts grow.
+
+When a rack starts after a power cut, every node is short of CPU. So nodes with more than ten peers also save work: they
+read the ledger less often, delay their reports of progress, and contact a new address with a datagram before a TLS
+handshake.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 The kernel tells which entries are mount points: it refuses to remove one with EBUSY, before it looks inside. That also
 holds for a bind mount within one file system, for a mounted file, and for a server that no longer answers.
 Source: rmdir(2), unlink(2).
+
+Volumes are unmounted lazily, and never by force, which would also abort the requests of the host's own mount of that
+file system. `kubeadm reset` and `k0s reset` can enter mounts, so they run only after a check of the mount table.
 """
 
 from __future__ import annotations

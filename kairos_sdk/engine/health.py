@@ -1,4 +1,18 @@
-"""Checks the health of the Kubernetes API server, also at the elastic IP, and of the kubelet."""
+"""Checks the health of the Kubernetes API server, also at the elastic IP, and of the kubelet.
+
+An agent keeps its connections to the API server, and uses watches for what rarely changes. While a watch does not work,
+the agent polls instead.
+
+- A GET request is repeated once on a new connection if the kept one was closed, or if the server's machine does not
+  acknowledge the request within 1.5 s.
+- Every other request has a connection of its own, and is never repeated.
+- The kernel probes the connection of a silent watch. A dead one is found within 11 s for the Nodes, 17 s for the
+  Services, and 102 s for the watches of plugins.
+- The probes reach only the nearest proxy, such as the load balancer of a k3s agent. So the watches in this table are
+  also restarted after a failed check, and when the watch of the node's own Node ends more than 5 s late.
+- Renewed credentials get new connections at the next check. A connection is replaced when the server's certificate
+  expires, and after an hour.
+"""
 
 from __future__ import annotations
 

@@ -13,6 +13,12 @@ Anybody can encrypt a backup for the operator key, so a restore must accept only
 index has an HMAC-SHA256, whose key is derived from the private operator key and a salt. Writers get that key in
 `p2p.offsite.index_key`. The index contains the salt, so a restore needs only the operator key.
 In a network without that key, the token's key takes its place.
+
+An index is `{"salt", "hmac", "index"}`. It is authenticated, but not encrypted. `index.files` has the size and the
+SHA-256 of each file. `index.content.backups` lists the backups, newest first, with Unix times:
+
+    datastore  `id`, `file`, `time`; `scope`, the network that has taken it; `is_external`, if it lacks the objects
+    volumes    `time`, when it was copied; `record.text`, its description as JSON text, which its node has signed
 """
 
 from __future__ import annotations

@@ -5,6 +5,10 @@
      "pods": {"own": ["10.42.1.0/24"], "ranges": ["10.42.0.0/16"]}}
 
 The node signs its entry, so the key is bound to its identity.
+
+A peer with `records` gets Kairos' own format, and any other plain WireGuard. Peers take a node's VPN address from its
+lease, and not from this entry. `seen` has its external endpoints, if it is behind NAT. `routes` needs the peer's
+`accept_routes`, but `pods` does not.
 """
 
 from __future__ import annotations

@@ -1,6 +1,14 @@
 """Decides which tests a changed file can affect. No I/O.
 
 A file that no rule knows selects every test: so do the core, the test kit, the scripts and the dependencies.
+
+A change to a plugin selects its own tests, those that use it, the checks of all plugins, and two tests of real agents.
+A default plugin, such as `net_vpn`, also selects every test with real agents. A page selects the checks of the docs,
+and the tests that read it.
+
+A test uses a plugin if it names one of the plugin's commands, settings or routes. The names may also be in a helper, a
+fixture or a module of the test kit that the test imports. `scripts/changed/plugins.py` lists them for each plugin, and
+a test fails if a command, setting or route is missing there.
 """
 
 from __future__ import annotations

@@ -30,12 +30,56 @@ def page_routes() -> list[Route]:
     """Return the routes of the event stream and the actions, and a route for each file."""
     files = {"/" if file.name == "index.html" else f"/{file.name}": file for file in sorted(_FILES.iterdir())}
     return [
-        Route("GET", "/api/v1/overview", _overview, "The dashboard's data", _Document, media=_EVENTS),
+        Route(
+            "GET",
+            "/api/v1/overview",
+            _overview,
+            "The dashboard's data",
+            _Document,
+            media=_EVENTS,
+            details=(
+                "Sends the dashboard's `overview` events. The first event has `me`, `verdict`, `todo`, "
+                "`offers`, `counts`, `machines` (by peer id), `guests`, `visitors`, `history`, `facts`, "
+                "`figures`. Later events have only the parts and machines that have changed; a removed "
+                "machine is null. After 3 s without a change, the event is `{}`."
+            ),
+        ),
         Route("GET", "/api/v1/routes", _subnet_routes, "The subnet routes and exit nodes", list[_Document]),
         Route("GET", "/api/v1/actions", _list_actions, "The commands that the dashboard can run", _Document),
-        Route("POST", "/api/v1/actions/{name}", _run_action, "Run a command", _Document, _Document, media=_EVENTS),
-        Route("GET", "/api/v1/runs", _list_runs, "The actions that have started, and their results", _Document),
-        Route("GET", "/api/v1/runs/{id}", _follow_run, "The output of an action", _Document, media=_EVENTS),
+        Route(
+            "POST",
+            "/api/v1/actions/{name}",
+            _run_action,
+            "Run a command",
+            _Document,
+            _Document,
+            media=_EVENTS,
+            details=(
+                'Runs a command for the dashboard, and needs a session token. It accepts `{"arguments", '
+                '"dry_run", "plan", "id", "title"}`, and streams `command`, `lines`, then `exit`, `state` and '
+                "`plan`. An action that has a dry run starts only with the `plan` of that dry run."
+            ),
+        ),
+        Route(
+            "GET",
+            "/api/v1/runs",
+            _list_runs,
+            "The actions that have started, and their results",
+            _Document,
+            details=(
+                "Returns `is_signed_in`, and to a session the `runs` of actions. Each `state` is `running`, "
+                "`waiting`, `finished`, `failed`, `outdated` or `unknown`."
+            ),
+        ),
+        Route(
+            "GET",
+            "/api/v1/runs/{id}",
+            _follow_run,
+            "The output of an action",
+            _Document,
+            media=_EVENTS,
+            details=("Streams the events of a run from its start. `DELETE` dismisses a run whose command has ended."),
+        ),
         Route("DELETE", "/api/v1/runs/{id}", _dismiss_run, "Dismiss the result of an action", _Document),
         *(
             Route("GET", path, partial(_send_file, file), file.name, is_static=True)

@@ -80,5 +80,9 @@ ROUTES = (
         dict[str, str],
         dict[str, Any],
         media="text/event-stream",
+        details=(
+            'Forwards a local port while the event stream is open; accepts `{"remote", "listen", '
+            '"wait"}`. An event has a `kind`, a `message`, and a `reason` without advice.'
+        ),
     ),
 )

@@ -24,6 +24,7 @@ from kairos_sdk.findings import THIS_MACHINE
 from kairos_sdk.text import clean, format_age
 
 TOPIC = "machine-health"
+"""The topic in which a node reports its faults: `disks`, `exits`, `undervoltage` and `clock`."""
 
 DAY = 86400.0
 """Seconds for which an incident is remembered. A fault that only a nightly load causes thus stays one problem."""

@@ -59,5 +59,9 @@ ROUTES = (
         "The bearer token and the scrape targets for Prometheus",
         dict[str, Any],
         is_secret=True,
+        details=(
+            'Returns the read-only `token` for scraping, and `machines`: `[{"name", "target"}]`. The '
+            "request needs the API token."
+        ),
     ),
 )

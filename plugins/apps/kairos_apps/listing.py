@@ -1,4 +1,16 @@
-"""The list of applications, as the masters publish it in the ledger. The plugin's README describes the format."""
+"""The list of applications, as the masters publish it in the ledger. Each key of the entry is optional.
+
+    hosts      [host, index into addresses, "NAMESPACE/SERVICE:PORT" or "", has a certificate] for each host
+    addresses  lists of IP addresses
+    ports      the node ports of ports 80 and 443
+    key        the public key of the intermediate CA
+    problems   up to six [message, remedy]
+    details    the `code`, `subject` and `commands` of each of those, and `is_wrong` if it is more than a note
+    is_stale   present while the master cannot read Kubernetes
+
+The signed value `https/CLUSTER` has the field `operator`, the certificates `root` and `intermediate`, and the `network`
+from which the root is derived.
+"""
 
 from __future__ import annotations
 
@@ -11,6 +23,7 @@ from kairos_core import JobHost, PeerId
 from kairos_sdk.text import clean
 
 TOPIC = "apps"
+"""The topic in which each master lists the hosts of Ingresses and HTTPRoutes, and the key of the cluster's CA."""
 
 HEALTH = "app-health"
 """The topic in which each master names the broken applications. It has no entry while there are none."""

@@ -34,7 +34,37 @@ async def _authority_key(call: Call) -> Any:
 
 
 ROUTES = (
-    Route("GET", "/api/v1/apps", _applications, "The applications below .kairos", list[dict[str, Any]]),
-    Route("POST", "/api/v1/apps/{host}/link", _link, "Get a link that works on this machine", dict[str, str]),
-    Route("GET", "/api/v1/https", _authority_key, "The public key of the cluster's CA", dict[str, str]),
+    Route(
+        "GET",
+        "/api/v1/apps",
+        _applications,
+        "The applications below .kairos",
+        list[dict[str, Any]],
+        details=(
+            "Lists the Ingress hosts below `.kairos`, each with `host`, `url`, `has_certificate`, "
+            "`service` and `addresses`."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/apps/{host}/link",
+        _link,
+        "Get a link that works on this machine",
+        dict[str, str],
+        details=(
+            "Returns the `url` of an application's first page. A bridge that cannot resolve the host "
+            "starts a local proxy, which stops after 30 minutes without use."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/https",
+        _authority_key,
+        "The public key of the cluster's CA",
+        dict[str, str],
+        details=(
+            "Returns the public `key` of the cluster's CA, in PEM format. It is empty until HTTPS is "
+            "enabled and a master is ready."
+        ),
+    ),
 )

@@ -2,6 +2,10 @@
 
 No machine is changed until all have passed their checks, and none is installed until all have a verified copy. Each
 step starts from what it finds on the machine, so a run resumes an interrupted one.
+
+The copies are staged in `/opt/kairos/.deploy`, which a failure deletes on all machines. A memory cgroup that was turned
+on and a firewall that was opened stay. A new machine on which the installation fails returns to its earlier state, and
+the others stay installed.
 """
 
 from __future__ import annotations

@@ -11,6 +11,7 @@ from itertools import chain
 from kairos_core import Address, DiscoveryHost
 
 TOPIC = "relays"
+"""The topic in which a member lists, under `at`, the relays through which it can be reached."""
 
 MAX_RELAYS = 4
 """Maximum number of relays that a node connects to. More would only add load on the relays."""

@@ -11,6 +11,8 @@ Design decisions:
 - The join token is rewritten to the address in the plan, which may not be the master that issued the token.
 - A single master also uses etcd, so that more masters can join later; `--single` is never used.
 - Masters with an external database join like all others: that is how k0s distributes the certificate authority.
+
+kube-router's metrics move to port 9090, because k0s' default, 8080, is the port of Kairos' API.
 """
 
 from __future__ import annotations

@@ -23,6 +23,10 @@ Design decisions:
 - A joining node gets the full token, with K10 and the hash of the cluster's certificate authority (CA), so k3s never
   sends it to another cluster. The hash does not depend on an address, so it also works through the VPN and an elastic
   IP. The first master gets only the password: there is no CA at its first start, and later the CA is on its disk.
+- A network plugin's file in `server/manifests` is emptied when it is no longer needed. If it were deleted, k3s would
+  keep its objects.
+- The modification time of `server/cred/passwd` is set to 0 before each start. k3s exits if that file is newer than its
+  copy in the datastore and differs from it, as after a change of the workers' token.
 """
 
 from __future__ import annotations

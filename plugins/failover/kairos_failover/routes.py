@@ -16,4 +16,16 @@ async def _risks(call: Call) -> Any:
     return json_response(list(map(document_of, findings)))
 
 
-ROUTES = (Route("GET", "/api/v1/loss-risks", _risks, "The effects of losing a machine", list[dict[str, Any]]),)
+ROUTES = (
+    Route(
+        "GET",
+        "/api/v1/loss-risks",
+        _risks,
+        "The effects of losing a machine",
+        list[dict[str, Any]],
+        details=(
+            "Asks a master what the loss of a machine would stop, and returns findings. "
+            "`?machine=NAME` selects one machine. The list is empty if no master answers."
+        ),
+    ),
+)

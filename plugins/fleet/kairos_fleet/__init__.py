@@ -1,6 +1,6 @@
 """Maintains a cluster without a central server: backups, restores, rollouts, certificates, and remote logs.
 
-The plugin's README has a map of its packages.
+Each package's docstring names its job, and `tests/test_layers.py` has their order.
 """
 
 from __future__ import annotations

@@ -20,6 +20,7 @@ REBUILD_PREFIX = "fleet/rebuild/"
 """The key of a `RebuildState` is this prefix and the cluster's network ID."""
 
 TOPIC = "fleet-restore"
+"""The topic of a node's progress in preparing a restore, a move of the master, or more masters."""
 
 MAX_MESSAGE = 1000
 

@@ -300,28 +300,101 @@ _BYTES = "application/octet-stream"
 
 ROUTES = (
     Route("GET", "/api/v1/backups", _list, "The backups, newest first", Document),
-    Route("POST", "/api/v1/backups", _create, "Take a backup", Document, Document),
+    Route(
+        "POST",
+        "/api/v1/backups",
+        _create,
+        "Take a backup",
+        Document,
+        Document,
+        details=(
+            'Accepts `{"operation": ID}`, with an ID of your choice, and answers within 5 s. While the '
+            'answer is `{"done": false}`, send the same request again. The backup counts as one from '
+            '`kairos backup create`, unless the request has `"is_manual": false`.'
+        ),
+    ),
     Route("POST", "/api/v1/backups/{id}/fetch", _fetch, "Fetch a backup to this node", Document, Document),
     Route("POST", "/api/v1/backups/{id}/verify", _verify, "Check each copy of a backup", Document, Document),
     Route("GET", "/api/v1/blobs/{sha256}", _download, "A file on this node", is_secret=True, media=_BYTES),
     Route("POST", "/api/v1/blobs/{sha256}/fetch", _fetch_blob, "Fetch a file to this node", Document, Document),
-    Route("GET", "/api/v1/fleet/downloads/{peer}", _downloads, "The progress of a machine's downloads", Document),
+    Route(
+        "GET",
+        "/api/v1/fleet/downloads/{peer}",
+        _downloads,
+        "The progress of a machine's downloads",
+        Document,
+        details=(
+            "Asks a machine, or `me`, for the bytes `done` of `total` in its downloads of backups and "
+            "upgrades, and whether it `is_waiting` for the connection. A `message` says that it waits for "
+            "memory."
+        ),
+    ),
     Route("GET", "/api/v1/inventory", _inventory, "What each machine runs, by peer ID", Document),
     Route("GET", "/api/v1/key-holders", _key_holders, "The machines that have or had the cluster's keys", Document),
-    Route("GET", "/api/v1/usage", _usage, "The current resource usage of machines", Document),
-    Route("PUT", "/api/v1/blobs/{sha256}", _upload, "Upload a piece of a file", Document, Document, max_body=1 << 20),
+    Route(
+        "GET",
+        "/api/v1/usage",
+        _usage,
+        "The current resource usage of machines",
+        Document,
+        details=(
+            "`?peers=ID,ID` (up to 32): asks these machines for uptime, CPU, memory, disk, traffic, pods "
+            "and Node conditions."
+        ),
+    ),
+    Route(
+        "PUT",
+        "/api/v1/blobs/{sha256}",
+        _upload,
+        "Upload a piece of a file",
+        Document,
+        Document,
+        max_body=1 << 20,
+        details="Uploads a piece of a file; the body may have 1 MiB.",
+    ),
 )
 
 REMOTE_ROUTES = (
-    Route("POST", "/api/v1/remote", _open_remote, "Begin a request to another machine", Document, Document),
-    Route("POST", "/api/v1/remote/{session}", _ask_remote, "Read the next page of the answer", Document, Document),
+    Route(
+        "POST",
+        "/api/v1/remote",
+        _open_remote,
+        "Begin a request to another machine",
+        Document,
+        Document,
+        details=(
+            'Begins a request for another machine\'s log, findings or own settings: `{"peer"}`; returns a '
+            "`session`, and a `challenge` to sign."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/remote/{session}",
+        _ask_remote,
+        "Read the next page of the answer",
+        Document,
+        Document,
+        details=(
+            "Accepts the signed query in the first request, and `{}` in later ones. It returns the next "
+            "`items`, and `done`."
+        ),
+    ),
     Route("DELETE", "/api/v1/remote/{session}", _close_remote, "End the request"),
 )
 
 ROLLOUT_ROUTES = (
     Route("GET", "/api/v1/rollouts", _rollouts, "The last rollout of each kind", Document),
     Route(
-        "POST", "/api/v1/rollouts/drain-plan", _plan_drain, "What draining machines would delete", Document, Document
+        "POST",
+        "/api/v1/rollouts/drain-plan",
+        _plan_drain,
+        "What draining machines would delete",
+        Document,
+        Document,
+        details=(
+            'Accepts `{"operation": ID, "peers": [PEER]}`. Repeat the request until the answer has '
+            "`done`. `result` then has the lines that say what drains delete."
+        ),
     ),
 )
 

@@ -56,8 +56,52 @@ async def _upload(call: Call) -> Response:
 
 
 ROUTES = (
-    Route("GET", "/api/v1/images", _images, "The pushed images, and the nodes that hold them", list[_Document]),
-    Route("GET", "/api/v1/image-uses", _uses, "The workloads that use each pushed image", _Document),
-    Route("GET", "/api/v1/image-progress/{sha256}", _progress, "How far a node has copied an image", _Document),
-    Route("PUT", _FILE, _upload, "Upload a piece of a file of an image", _Document, bytes, max_body=4 << 20),
+    Route(
+        "GET",
+        "/api/v1/images",
+        _images,
+        "The pushed images, and the nodes that hold them",
+        list[_Document],
+        details=(
+            "Lists the pushed images, each with `name`, `state`, `reference`, `size`, `architectures`, "
+            "`holders` (the online machines that store it), `held_by` (the peer IDs of all that store it) "
+            "and `problems`."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/image-uses",
+        _uses,
+        "The workloads that use each pushed image",
+        _Document,
+        details=(
+            "Asks a master which workloads use each pushed image. For each image `reference`, it returns "
+            "the first 20 `workloads`, and their total `count`. It fails with 404 if no master watches "
+            "the workloads. `kairos image list --json` has them as `used_by`, or null."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/image-progress/{sha256}",
+        _progress,
+        "How far a node has copied an image",
+        _Document,
+        details=(
+            "Returns the bytes `done` of `total` on the first node that copies the image with this "
+            "digest, and whether it `is_waiting` for the connection."
+        ),
+    ),
+    Route(
+        "PUT",
+        _FILE,
+        _upload,
+        "Upload a piece of a file of an image",
+        _Document,
+        bytes,
+        max_body=4 << 20,
+        details=(
+            "Accepts up to 4 MiB of the file as the body, and returns the next `offset`. Nothing serves "
+            "the file until a signed tag names it."
+        ),
+    ),
 )

@@ -17,6 +17,7 @@ from kairos_sdk.probing.service import ProbedService
 from kairos_sdk.probing.view import View
 
 TOPIC = "vpn-probing"
+"""The topic of the requests for NAT probing on the VPN's port. It is empty while all members are at one site."""
 
 SILENCE = 3.0
 """Seconds without an answer after which a direct path counts as lost. The data plane has sent three PINGs by then."""

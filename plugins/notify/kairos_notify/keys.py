@@ -1,4 +1,8 @@
-"""Finds the key of a destination on a sender. A new master or a replacement asks the other senders for it."""
+"""Finds the key of a destination on a sender. A new master or a replacement asks the other senders for it.
+
+A new worker does not get it, because anyone with the network token can add one. A key from another sender is saved as
+`notify/ID.key` in the state directory, sealed for this machine.
+"""
 
 from __future__ import annotations
 

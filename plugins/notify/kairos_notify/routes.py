@@ -29,6 +29,16 @@ async def _senders(call: Call) -> Any:
 
 
 ROUTES = (
-    Route("GET", "/api/v1/notify", _notifications, "The destinations, and their open problems", dict[str, Any]),
+    Route(
+        "GET",
+        "/api/v1/notify",
+        _notifications,
+        "The destinations, and their open problems",
+        dict[str, Any],
+        details=(
+            "Returns `destinations`, each with `name`, `format`, `senders`, the Unix time `delivered`, "
+            "`silence_after` and its open `problems`; and `muted`. It has no URL."
+        ),
+    ),
     Route("POST", "/api/v1/notify/senders", _senders, "Choose the machines that would send", list[str]),
 )

@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from kairos_core import Member, PeerId, Role
 
 TOPIC = "shares"
+"""The topic in which each master lists the shared `services`, with ports as `[name, protocol, port, node port]`."""
 
 MAX_SERVICES = 64
 """Maximum shared Services per cluster. With MAX_CLUSTERS, it stops a member from filling other clusters' datastores."""

@@ -1,4 +1,16 @@
-"""Keeps encrypted backups of local volumes on the cluster's own machines."""
+"""Keeps encrypted backups of local volumes on the cluster's own machines.
+
+These modules describe the formats:
+
+    record.py, holding/shelf.py       a backup's signed record and its list of files, in `volumes/holder/`
+    backup/unfinished.py              the files of an interrupted backup
+    holding/expiry.py                 what a holder has forgotten or deleted
+    topics.py                         the entries in the ledger
+    orders.py, token_orders.py        the orders, with and without an operator key
+    cli/export.py                     an export
+    claims.py                         the annotations of a PersistentVolume
+    cluster/enabling.py               the ConfigMap that records `kairos volume disable`
+"""
 
 from __future__ import annotations
 

@@ -192,13 +192,95 @@ _FILE = "/api/v1/volume-files/{sha256}/{size}"
 _BACKUPS = list[Document] | Document
 
 ROUTES = (
-    Route("GET", "/api/v1/volumes", _volumes, "The claims, and the state of their backups", Document),
-    Route("GET", "/api/v1/volume-progress", _progress, "How much of a running backup has arrived", Document),
-    Route("GET", "/api/v1/volume-directory", _directory, "Whether a volume's directory has files", Document),
-    Route("GET", "/api/v1/volume-orders", _orders, "Whether a node needs an operator key for orders", Document),
-    Route("POST", "/api/v1/volume-backups", _backups, "Ask the machines for their backups", _BACKUPS, Document),
-    Route("POST", "/api/v1/volume-handover", _hand_over, "Copy a machine's backups to others", Document, Document),
-    Route("POST", _FILE, _fetch, "Fetch a file of a volume's backup to this node", Document, Document),
+    Route(
+        "GET",
+        "/api/v1/volumes",
+        _volumes,
+        "The claims, and the state of their backups",
+        Document,
+        details=(
+            "Asks a master for `volumes` and `is_enabled`. `?claim=NAMESPACE/NAME` selects one, and adds "
+            "the online `nodes`; `?cached=1` does not read Kubernetes again."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/volume-progress",
+        _progress,
+        "How much of a running backup has arrived",
+        Document,
+        details=(
+            "Asks the node `?peer=` about the running backup of the claim with the `?uid=`. It returns "
+            "the bytes that are `done`, their estimated `total` or 0, and `is_waiting`; a `message` while "
+            "it waits for memory; or `{}` if nothing is being sent."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/volume-directory",
+        _directory,
+        "Whether a volume's directory has files",
+        Document,
+        details=(
+            "Asks the node `?peer=` about the directory of the claim with the `?uid=`. It returns "
+            "`has_files`, and an `id` that changes if the directory is created again; or `{}` if the node "
+            "does not have the volume."
+        ),
+    ),
+    Route(
+        "GET",
+        "/api/v1/volume-orders",
+        _orders,
+        "Whether a node needs an operator key for orders",
+        Document,
+        details=(
+            "Asks the node `?peer=` whether it follows orders without an operator key. `is_ignoring` is "
+            "true if it does not."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/volume-backups",
+        _backups,
+        "Ask the machines for their backups",
+        _BACKUPS,
+        Document,
+        details=(
+            'Accepts `{"claim"}`, and returns for each backup its signed `record` and its `holders`, the '
+            "machines that store it. Without a claim, it returns the newest backup of each volume. With "
+            '`"detailed": true`, the list is under the key `backups`, and the answer also names the '
+            "`masters`, the `offline` machines, and the `silent` ones, which are online but did not "
+            "answer."
+        ),
+    ),
+    Route(
+        "POST",
+        "/api/v1/volume-handover",
+        _hand_over,
+        "Copy a machine's backups to others",
+        Document,
+        Document,
+        details=(
+            'Accepts `{"peer", "is_trial", "id"}`, and copies the backups that are stored on the machine '
+            "`peer` to other machines. Repeat it while `state` is `working`. It returns the `claims` "
+            'whose backups are `lost`, `short` of copies, or still `copying`. With `"is_given_up": true`, '
+            "the machine is not asked, and `only` lists the claims whose backups only it holds."
+        ),
+    ),
+    Route(
+        "POST",
+        _FILE,
+        _fetch,
+        "Fetch a file of a volume's backup to this node",
+        Document,
+        Document,
+        details=(
+            'Fetches an encrypted file from `{"sources": [PEER]}`. Repeat the request until the answer '
+            'has `done`; until then, it has the bytes `received`. With `"waits": true`, unreachable '
+            "sources give `outage` instead of an error. GET then downloads the file. PUT uploads "
+            '`{"offset", "data"}` in base64, and DELETE removes the upload.'
+        ),
+    ),
     Route("GET", _FILE, _download, "A fetched file of a volume's backup", is_secret=True, media=_BYTES),
     Route("PUT", _FILE, _upload, "Upload a piece of an exported file", Document, Document, max_body=1 << 20),
     Route("DELETE", _FILE, _delete, "Delete an uploaded file"),

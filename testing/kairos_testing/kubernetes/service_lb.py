@@ -5,6 +5,9 @@ their node, and forward them to the Service. The Service's status lists the node
 
 Unlike k3s, the fake knows only IPv4, runs one container for all ports, and ignores the labels that select nodes.
 Source: k3s-io/k3s, pkg/cloudprovider/servicelb.go; k3s-io/klipper-lb, entry.
+
+Use it as `async with service_lb(kubectl)`. Call `install_traefik` inside that block, so that Traefik's Service is
+served in the same way. To test the loss of a node, use `k3s_addons` instead.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The record of an adoption, from which an interrupted one continues, and the machine gets its own files again."""
+"""The record of an adoption, from which an interrupted one continues, and the machine gets its own files again.
+
+It is `adopted.json` in the engine's state directory. `confirmed` is a hash of k3s' arguments, its token and the edited
+files, once k3s has worked under Kairos. A hand-back returns the earlier files only if that hash still matches.
+"""
 
 from __future__ import annotations
 

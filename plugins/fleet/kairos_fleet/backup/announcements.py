@@ -20,6 +20,7 @@ from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Record
 
 TOPIC = "fleet-backups"
+"""The topic in which each machine publishes the signed record of its newest backup."""
 
 
 class Announcements:

@@ -22,6 +22,7 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-mirror"
+"""The topic in which a machine says why it cannot write to its `p2p.backup.mirror`."""
 
 PRESENCE = "fleet-has-mirror"
 """The topic in which a machine says that it has a mirror. Any entry in `TOPIC` means a failure."""

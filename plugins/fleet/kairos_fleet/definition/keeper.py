@@ -42,6 +42,7 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-definition"
+"""The topic of the definition, and of what a machine runs. Each master writes it, and each node that differs."""
 
 RELEASE_TOPIC = "fleet-release"
 """The files of Kubernetes that each machine keeps, if any. See `kairos_fleet.definition.kept_release`."""

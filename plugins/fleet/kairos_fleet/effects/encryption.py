@@ -35,6 +35,7 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-encryption"
+"""The topic in which a master says whether it has the new key for Secrets, and why its last step has failed."""
 
 POLL = 2.0
 """Seconds between two looks at the other masters, while this one has not finished."""

@@ -14,6 +14,7 @@ from kairos_fleet.etcd.space import Space, examine, read_space
 from kairos_sdk.peers.entries import publish_entry
 
 TOPIC = "fleet-etcd"
+"""The topic in which a master whose etcd is filling up reports its size and its quota."""
 
 INTERVAL = 30.0
 """Seconds between two measurements. Each is one local request."""

@@ -28,6 +28,7 @@ from kairos_sdk.system.processes import seconds_since_boot
 from kairos_sdk.text import clean
 
 TOPIC = "fleet-inventory"
+"""The topic of each machine's versions, plugins and resources."""
 
 SPREAD = 0.5
 """Seconds by which each member beyond SMALL_NETWORK may delay the publication of an inventory.

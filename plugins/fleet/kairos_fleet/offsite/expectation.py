@@ -23,6 +23,7 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-offsite"
+"""The topic in which each machine that may write the outside copy reports that copy's age and errors."""
 
 PATIENCE = 120.0
 """Seconds for which a writer must be online without its entry. It also lacks one while it starts or leaves."""

@@ -14,6 +14,7 @@ from kairos_fleet.rollout.order import Order
 from kairos_sdk.text import clean
 
 TOPIC = "fleet-rollout"
+"""The topic of each node's progress. A master's entry also has the lock, the turn and the halts."""
 
 MAX_REASON = 600
 """Characters of a reason. This and the next two limits keep a state within one ledger entry."""

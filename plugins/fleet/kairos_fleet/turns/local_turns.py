@@ -21,6 +21,7 @@ from kairos_sdk.text import clean
 logger = logging.getLogger(__name__)
 
 TOPIC = "fleet-arguments"
+"""The topic in which a node says why Kubernetes did not start with its new arguments, after it has gone back."""
 
 RESTARTS = "fleet-restarts"
 """The topic of a master that restarts Kubernetes outside a rollout, or waits to: {"message", "is_waiting"}."""

@@ -33,4 +33,12 @@ python -m kairos_net_vpn.dataplane CONTROL TUN UDP [HANDOVER]      (file descrip
     busy polling at the sender                               -4 %
 
 RT marks the speed of a round trip.
+
+The kernel takes most of the time, because it copies the payload twice. The payload also pushes the interpreter out of
+the CPU's caches, so Python runs several times slower than usual. After an idle pause, a packet takes about ten times as
+long.
+
+All peers share one UDP socket. A socket for each would not speed up a stream: the sandboxed data plane could not give
+them large buffers, and the kernel would compare each datagram with hundreds of them. Reading the source address costs
+15 microseconds after a pause, but handshakes and roaming need it anyway.
 """

@@ -11,6 +11,9 @@ There are two kinds of relays: another peer (Via), and a relay server, reached a
 is a loopback address, so its round-trip time is not comparable. It is used when no direct endpoint answers.
 
 `path_mtu.py` searches the path MTU; `kairos_core.VpnSettings.inner_mtu` chooses the MTU of the interface.
+
+In a LAN of more than nine nodes, tunnels open on demand, except for eight that test the VPN and can relay. Tunnels to
+peers outside the LAN always open in advance. Of two equally fast addresses, IPv4 wins, whose headers are smaller.
 """
 
 from __future__ import annotations
