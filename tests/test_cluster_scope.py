@@ -12,6 +12,7 @@ REASONS = {
     "kairos_net_vpn/*": "the VPN spans all clusters",
     "kairos_net_wireguard/*": "the VPN spans all clusters",
     "dashboard/subnet_routes.py": "the VPN spans all clusters",
+    "dashboard/overview.py": "the VPN and its guests span all clusters",
     "kairos_apps/lan_only.py": "any member may advertise a route",
     "kairos_names/publisher.py": "every member has a DNS name",
     "kairos_names/routes.py": "every member has a DNS name",

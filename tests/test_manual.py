@@ -33,8 +33,8 @@ def test_the_site_menu_lists_every_how_to_page() -> None:
         ("Everyday tasks", "upgrade", "kairos apply"),
         ("Everyday tasks", "read-status", "kairos logs"),
         ("Everyday tasks", "notifications", "kairos metrics"),
-        ("Backups", "backup", "kairos restore"),
-        ("Security", "operator-key", "kairos get-kubeconfig --user"),
+        ("Backups", "lost-master", "kairos restore"),
+        ("Security", "team", "kairos get-kubeconfig --user"),
     ],
 )
 def test_a_common_task_has_its_command_right_below_a_heading(section: str, page: str, command: str) -> None:

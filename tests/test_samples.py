@@ -26,7 +26,6 @@ IN_VIRTUAL_TIME = (
 IN_SYSTEM_TESTS = {
     "docs/how-to/adopt-k3s.md": ["tests/system/deploy/test_adoption.py"],
     "docs/how-to/deploy.md": ["tests/system/deploy/test_deploy.py", "tests/system/kubernetes/test_kubernetes_smoke.py"],
-    "docs/how-to/operator-key.md": ["tests/system/deploy/test_team.py"],
     "docs/how-to/without-internet.md": ["plugins/deploy/tests/test_fetch.py"],
 }
 """The samples that need SSH, a server or real pods, and the tests that check them."""

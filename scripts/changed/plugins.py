@@ -63,7 +63,7 @@ SIGNS = {
     "fleet": Signs(
         commands="apply backup upgrade rollout restart logs restore move-master definition defragment grow "
         "--all --bundle",
-        words="fleet backup backups rollout rollouts move-master defragment key-holders p2p.offsite "
+        words="fleet backup backups rollout rollouts move-master defragment key-holders p2p.offsite p2p.retention "
         "v1/blobs v1/inventory v1/remote v1/usage",
         keys="inventory",
     ),
@@ -82,7 +82,7 @@ SIGNS = {
     "transport_tls": Signs(words="p2p.transport", keys="tls", is_default=True),
     "volumes": Signs(
         commands="volume leave remove replace restore",  # the last four call it before or after a machine is lost
-        words="volume volumes restic PersistentVolumeClaim p2p.offsite",
+        words="volume volumes restic PersistentVolumeClaim p2p.offsite p2p.retention",
     ),
 }
 """The signs of each plugin, by its directory. A test compares them with what the plugins register."""

@@ -57,6 +57,7 @@ class FakeApi:
     def post(self, body, *_):
         if not body.get("dry_run"):
             raise ControlError("the order is refused")
+        return {"generation": 2}
 
     def put(self, value, *_):
         self.request = value

@@ -91,7 +91,7 @@ async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypa
     monkeypatch.setattr(action, "_observe", observe)
     monkeypatch.setattr(action, "is_switched", lambda _: True)
     monkeypatch.setattr(action, "_wait_until_healthy", lambda _: asyncio.sleep(0))
-    await action.apply(SimpleNamespace(id="a", attempt=1))
+    await action.apply(SimpleNamespace(id="a", attempt=1, masters_first=False))
     assert looks == ["start-1/0"] * 3
     assert not trial.is_open
 

@@ -33,7 +33,7 @@ class Result:
 
     def describe(self) -> str:
         """Return what has happened in a failed trial, and how to play it again."""
-        again = f"To play it again: ./run sweep {self.operation} --only {self.id}"
+        again = f"To play it again: python -m kairos_testing.sweep {self.operation} --only {self.id}"
         return "\n".join([*self.transcript, f"{self.operation} has failed with {self.fault}:", self.failure, again])
 
 

@@ -41,6 +41,7 @@ async def held_move(cluster, target):
     return command
 
 
+@pytest.mark.remedy("kairos volume cancel")
 async def test_every_member_sees_a_move_and_the_operator_cancels_it(lab: Lab) -> None:
     cluster = await Cluster.form(lab, 4)
     master, owner, target, other = cluster.nodes
