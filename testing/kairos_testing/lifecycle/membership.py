@@ -11,8 +11,10 @@ from kairos_testing.lifecycle.adapter import Sections
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import CLUSTER_FILE, Host, ServiceHost
+from kairos_testing.lifecycle.notifications import watch_for
 from kairos_testing.lifecycle.observation import ApiView
 from kairos_testing.lifecycle.removals import keeps_or_names_backups
+from kairos_testing.lifecycle.reporting import LOSS_TIME
 from kairos_testing.lifecycle.terminal import Outcome
 from kairos_testing.lifecycle.volume_recovery import make_room, require_recovered
 from kairos_testing.lifecycle.world import World
@@ -170,6 +172,7 @@ async def lose(world: World, *hosts: Host, loses_disk: bool = False) -> None:
     await switch_off(world, *hosts, loses_disk=loses_disk)
     if world.lab.is_virtual and (days := world.random.choice(DAYS_UNTIL_REPAIR)):
         world.terminal.note(f"  {days} days pass")
+        await watch_for(world, LOSS_TIME)
         await cast("VirtualLab", world.lab).pass_time(days * DAY, jump=days * DAY / 3)
         await asyncio.sleep(CATCHING_UP)
 

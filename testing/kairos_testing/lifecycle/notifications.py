@@ -110,6 +110,13 @@ async def require_ends(world: World) -> None:
     require_reports(world)
 
 
+async def watch_for(world: World, seconds: float) -> None:
+    """Let time pass in jumps that the senders count. They take a long one for a freeze, in which they saw nothing."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        await pass_time(world, _JUMP)
+
+
 async def pass_time(world: World, jump: float) -> None:
     """Wait for a moment. In virtual time, skip `jump` seconds first, since an idle cluster costs CPU time too."""
     if jump and world.lab.is_virtual:

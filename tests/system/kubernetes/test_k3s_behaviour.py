@@ -33,7 +33,13 @@ LOG = "/var/log/own/k3s.log"
 UP = "k3s is up and running"
 NODE = ("--kubelet-arg=fail-cgroupv1=false",)
 WITHOUT_ADDONS = tuple(f"--disable={name}" for name in (*ADDONS, "coredns"))
-COMMANDS = {"server": "server", "agent": "agent", "rotate": "token rotate", "snapshot": "etcd-snapshot save"}
+COMMANDS = {
+    "server": "server",
+    "agent": "agent",
+    "rotate": "token rotate",
+    "encrypt": "secrets-encrypt rotate-keys",
+    "snapshot": "etcd-snapshot save",
+}
 
 _PROGRAMS = [pytest.param(False, id="fake")]
 if os.environ.get(selection.ENGINE) == K3sRelease.engine:
