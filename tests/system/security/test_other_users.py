@@ -70,6 +70,7 @@ def test_default_endpoints_of_another_user_get_no_request(monkeypatch: pytest.Mo
     with unix_server(tmp_path / "s", OTHER) as unix, tcp_server(OTHER) as tcp:
         defaults = (f"unix://{tmp_path}/s", f"127.0.0.1:{tcp.getsockname()[1]}")
         monkeypatch.setattr(agent_address, "DEFAULT_ENDPOINTS", defaults)
+        monkeypatch.setattr("kairos_app.api.client.is_unconfigured", lambda: False)  # that error names no endpoint
         with pytest.raises(AgentError, match="--api") as caught:
             ApiClient(None, {"KAIROS_API_TOKEN": "secret"}).get("status")
         assert str(caught.value).count(f"belongs to another user, with the ID {OTHER}") == 2
