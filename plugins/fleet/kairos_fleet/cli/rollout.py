@@ -14,6 +14,7 @@ from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json
 from kairos_app.cli.progress import ignore_budgets_option
+from kairos_core.version import release_order
 from kairos_fleet.client.rollouts import (
     PRIORITY,
     Options,
@@ -23,6 +24,7 @@ from kairos_fleet.client.rollouts import (
     waiting_options,
 )
 from kairos_fleet.client.supported_versions import refuse_old_undo
+from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
@@ -159,11 +161,27 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
     external database, it asks you to restore your dump of that.
     """
     client = RolloutClient(ApiClient(api))
-    order = _select(client, kind)[0]
+    order = upgrade_to_undo_again(client, kind) or _select(client, kind)[0]
     chosen = Options(**options)
     refuse_old_undo(client, order)
     if not undo_by_restore(client, order, chosen):
         client.undo(order, chosen)
+
+
+def upgrade_to_undo_again(client: RolloutClient, kind: str | None) -> Order | None:
+    """Return the upgrade that an interrupted undo has left in place, if `kind` selects it.
+
+    That undo has replaced the upgrade's order with one that waits for its restore, and so is no rollout.
+    """
+    waiting = client.orders().get(KUBERNETES)
+    if kind not in (None, KUBERNETES) or waiting is None or not waiting.origin or waiting.previous is None:
+        return None
+    if any(each.kind == KUBERNETES or (kind is None and each.time > waiting.time) for each in client.summaries()):
+        return None
+    version = waiting.previous["version"]
+    if release_order(version) <= release_order(waiting.target["version"]):
+        return None
+    return replace(waiting, title=f"Upgrade Kubernetes to {version}", target=waiting.previous, previous=waiting.target)
 
 
 def _require_only_workers(client: RolloutClient, order: Order, summary: Summary, absent: str) -> None:
