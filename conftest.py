@@ -95,7 +95,7 @@ def seed_of_commit(directory: Path) -> int:
     git = ["git", "-C", str(directory), "rev-parse", "HEAD"]
     try:
         commit = subprocess.run(git, capture_output=True, text=True, check=True).stdout
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return 0
     return int(commit[:7], 16)
 

@@ -82,7 +82,7 @@ async def measure(sites: Sites, fleet: LabFleet, sizes: Sequence[int]) -> tuple[
 
 
 def row(label: str, figures: Sequence[float]) -> list[str]:
-    return [label, *map(str.format, FORMATS, figures)]
+    return [label, *map(str.format, FORMATS, figures, strict=False)]
 
 
 async def run(sizes: Sequence[int], rounds: int) -> None:

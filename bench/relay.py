@@ -21,7 +21,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import click
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -42,7 +42,7 @@ from kairos_testing.ports import free_port
 IDLE = 400
 """Bytes of the datagram that an idle agent sends each second."""
 
-Ends: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Ends = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 HEAP = 1 << 16
 DATAGRAM = 1400

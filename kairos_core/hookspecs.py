@@ -20,7 +20,7 @@ provider. The configuration selects the providers, never the order of the calls.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias, TypedDict, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Literal, Protocol, TypedDict, TypeVar, Unpack
 
 import pluggy
 
@@ -36,13 +36,13 @@ if TYPE_CHECKING:
     from kairos_core.interfaces.peer_service import PeerService
     from kairos_core.settings import Settings
 
-    Model: TypeAlias = type[Settings] | type[BaseModel]
+    type Model = type[Settings] | type[BaseModel]
 
 PROJECT = "kairos"
 hookspec = pluggy.HookspecMarker(PROJECT)
 hookimpl = pluggy.HookimplMarker(PROJECT)
 
-Feature: TypeAlias = Literal["overlay", "elastic-ip", "global-discovery", "relaying", "port-mapping", "dns"]
+type Feature = Literal["overlay", "elastic-ip", "global-discovery", "relaying", "port-mapping", "dns"]
 """The purpose of a plugin's provider. It decides when a node uses the provider, and which setting turns it off.
 
     overlay           network    attached first, if `p2p.vpn.create`; Kubernetes uses it if `p2p.vpn.use`

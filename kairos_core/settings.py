@@ -111,7 +111,7 @@ def joined(models: tuple[type[Settings], ...]) -> type[Settings]:
 
 
 def _rejoin(models: tuple[type[Settings], ...], values: Mapping[str, Any]) -> Settings:
-    return joined(models)(**values)
+    return joined(models)(**values)  # type: ignore[arg-type]  # mypy takes the hash of an instance for that of its class
 
 
 @dataclasses.dataclass(frozen=True, slots=True)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TypeVar
 
 from kairos_core.settings import Settings, setting
 
@@ -25,8 +24,6 @@ MANUAL_DAYS = 30
 
 MAX_MANUAL = 100
 """The number of such backups beyond which only the first of each day stays, so that a script cannot fill the disks."""
-
-T = TypeVar("T")
 
 
 class RetentionSettings(Settings):
@@ -54,7 +51,7 @@ def period_of(unix_time: float, length: int) -> float:
     return 12 * date.tm_year + date.tm_mon
 
 
-def first_of_each_period(backups: Iterable[T], time_of: Callable[[T], float], length: int) -> dict[float, T]:
+def first_of_each_period[T](backups: Iterable[T], time_of: Callable[[T], float], length: int) -> dict[float, T]:
     """Return the backup that comes first in the given order, for each period, in that order."""
     first: dict[float, T] = {}
     for backup in backups:
@@ -62,7 +59,7 @@ def first_of_each_period(backups: Iterable[T], time_of: Callable[[T], float], le
     return first
 
 
-def kept_manual(oldest_first: Sequence[T], time_of: Callable[[T], float], unix_now: float) -> list[T]:
+def kept_manual[T](oldest_first: Sequence[T], time_of: Callable[[T], float], unix_now: float) -> list[T]:
     """Return those of some manual backups that have not expired."""
     young = [each for each in oldest_first if unix_now - time_of(each) <= MANUAL_DAYS * DAY]
     daily = list(first_of_each_period(young, time_of, DAY).values())

@@ -17,7 +17,7 @@ ROOT = Path(__file__).resolve().parents[1]
 VENV = Path(os.environ.get("KAIROS_VENV") or ROOT / ".venv").absolute()
 PROGRAMS = VENV / ("Scripts" if os.name == "nt" else "bin")
 CONSTRAINTS = os.environ.get("KAIROS_CONSTRAINTS") or "constraints.txt"
-OLDEST = (3, 11)
+OLDEST = (3, 15)
 
 
 def install() -> None:
@@ -28,7 +28,7 @@ def install() -> None:
     if stamp.exists() and stamp.read_text() == wanted:
         return
     if sys.version_info < OLDEST:
-        sys.exit(f"run: Kairos needs Python 3.11 or later, not {sys.version.split()[0]}. Set PYTHON=/path/to/python")
+        sys.exit(f"run: Kairos needs Python 3.15 or later, not {sys.version.split()[0]}. Set PYTHON=/path/to/python")
     print(f"run: installing Kairos and its plugins in {VENV}", file=sys.stderr)
     venv.create(VENV, with_pip=True, symlinks=os.name != "nt")
     pip = [str(PROGRAMS / "python"), "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]

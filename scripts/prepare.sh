@@ -93,17 +93,9 @@ need_programs() {
 }
 
 check_python() {
-    command -v "$1" >/dev/null || fail "$1 was not found. Install Python 3.11 or later, or set PYTHON=/path/to/python"
-    "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' ||
-        fail "$1 is $("$1" -V); Kairos needs Python 3.11 or later. Set PYTHON=/path/to/python"
-}
-
-# Prefer the distribution's Python if it can create a venv: it is built with optimisations, which pyenv's is not.
-default_python() {
-    local python=/usr/bin/python3
-    "$python" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null || python=python3
-    is_root || has_uv || "$python" -c 'import ensurepip' 2>/dev/null || python=python3
-    echo "$python"
+    command -v "$1" >/dev/null || fail "$1 was not found. Install Python 3.15 or later, or set PYTHON=/path/to/python"
+    "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' ||
+        fail "$1 is $("$1" -V); Kairos needs Python 3.15 or later. Set PYTHON=/path/to/python"
 }
 
 # The stamp in an environment has two lines: its inputs, and its interpreter.
@@ -146,16 +138,19 @@ can_install() { has_uv || [ -x "$VENV/bin/pip" ]; }
 make_empty_venv() {
     if [ -d "$VENV" ] && [ ! -f "$VENV/pyvenv.cfg" ]; then fail "$VENV is not a Python virtual environment, so it was not replaced"; fi
     rm -rf "$VENV"
+    # Tests run it as other users, who cannot follow a link in root's home directory, such as that of pyenv.
+    local python
+    python=$("$1" -c 'import os, sys; print(os.path.realpath(sys.executable))')
     if has_uv; then
-        uv venv --quiet --python "$1" "$VENV"
+        uv venv --quiet --python "$python" "$VENV"
     else
-        "$1" -c 'import ensurepip, venv' 2>/dev/null || install_packages python3-venv
-        "$1" -m venv "$VENV"
+        "$python" -c 'import ensurepip, venv' 2>/dev/null || install_packages python3-venv
+        "$python" -m venv "$VENV"
     fi
 }
 
 make_venv() {
-    local python=${PYTHON:-$(default_python)} plugin editable=(-e . -e './testing[kubernetes,virtual]') tools
+    local python=${PYTHON:-python3} plugin editable=(-e . -e './testing[kubernetes,virtual]') tools
     check_python "$python"
     say "preparing $VENV with $("$python" -V)"
     if ! is_made_with "$python" || ! can_install; then make_empty_venv "$python"; fi

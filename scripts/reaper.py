@@ -114,7 +114,7 @@ def _parent(process: Path) -> int:
     try:
         # The preceding name is in parentheses, and may itself contain some.
         return int((process / "stat").read_text().rpartition(")")[2].split()[1])
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return 0
 
 

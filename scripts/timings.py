@@ -59,7 +59,7 @@ def read_table(file: Path) -> dict[str, Cost]:
     try:
         with file.open(newline="", encoding="utf-8") as stream:
             return {row["test"]: Cost(float(row["wall"]), float(row["cpu"])) for row in csv.DictReader(stream)}
-    except (OSError, KeyError, TypeError, ValueError, csv.Error):
+    except OSError, KeyError, TypeError, ValueError, csv.Error:
         return {}
 
 

@@ -18,9 +18,6 @@ ROOT = Path(__file__).parents[1]
 PROJECTS = [ROOT / "pyproject.toml", ROOT / "testing/pyproject.toml", *sorted(ROOT.glob("plugins/*/pyproject.toml"))]
 
 PARTS = {"pydantic-core": "pydantic", "kairos-sdk": "kairos-core", "kairos-app": "kairos-core"}
-PARTS |= dict.fromkeys(
-    ("backports", "compression"), "backports-zstd"
-)  # Python 3.14 has the second, and lacks the first
 """Packages that come with another distribution, which is declared instead."""
 
 OPTIONAL = {

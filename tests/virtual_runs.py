@@ -9,11 +9,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_testing.virtual import Run, VirtualRunner
-
-_T = TypeVar("_T")
 
 
 @cache
@@ -24,6 +22,6 @@ def shared_runner() -> VirtualRunner:
     return stack.enter_context(VirtualRunner())
 
 
-def run(scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None) -> Run[_T]:
+def run[T](scenario: Callable[..., Awaitable[T]], *arguments: Any, seed: int = 1, keep: Path | None = None) -> Run[T]:
     """Run one scenario with the shared runner."""
     return shared_runner().run(scenario, *arguments, seed=seed, keep=keep)

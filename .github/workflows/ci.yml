@@ -21,11 +21,14 @@ jobs:
         with:
           fetch-depth: 0 # compatibility tests read released versions from the history
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Lint and test
         # System tests create network namespaces and devices, which needs root.
         run: |
           sudo git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          sudo bash .ci/run
+          sudo PYTHON="$(command -v python3)" bash .ci/run
 
   laptop:
     strategy:
@@ -46,11 +49,14 @@ jobs:
         with:
           fetch-depth: 0 # uv cannot install from a shallow clone
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - uses: astral-sh/setup-uv@v10.3.0 # it has no tags for major versions
       - name: Install as the manual says
         run: |
           url=$(python -c 'import pathlib; print(pathlib.Path.cwd().as_uri())')
-          uv tool install --python 3.12 "kairos-core[default] @ git+$url@$GITHUB_SHA"
+          uv tool install --python 3.15 "kairos-core[default] @ git+$url@$GITHUB_SHA"
           uv tool dir --bin >>"$GITHUB_PATH"
       - name: Run the commands that need no node
         run: |

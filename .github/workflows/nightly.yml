@@ -17,10 +17,13 @@ jobs:
         with:
           fetch-depth: 0 # compatibility tests read released versions from the history
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Run all tests, except those that need builds of kine and etcd
         run: |
           sudo git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          sudo ./run test all -k 'not current_datastores'
+          sudo PYTHON="$(command -v python3)" ./run test all -k 'not current_datastores'
 
   acceptance:
     runs-on: ubuntu-24.04
@@ -34,13 +37,16 @@ jobs:
         with:
           fetch-depth: 0 # a test restores the backups of released versions
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
       - name: Save the default image of kube-vip
         run: |
           sudo git config --global --add safe.directory "$GITHUB_WORKSPACE"
-          image=$(sudo ./run python -c 'from kairos_net_kubevip import settings; print(f"{settings.IMAGE}:{settings.VERSION}")' | tail -n 1)
+          image=$(sudo PYTHON="$(command -v python3)" ./run python -c 'from kairos_net_kubevip import settings; print(f"{settings.IMAGE}:{settings.VERSION}")' | tail -n 1)
           docker pull "$image"
           docker save --output "$RUNNER_TEMP/kube-vip.tar" "$image"
       - name: Test the stable release, and the upgrade to it
         env:
           ENGINE: ${{ matrix.engine }}
-        run: sudo ./run test acceptance --engine "$ENGINE" --kube-vip "$RUNNER_TEMP/kube-vip.tar"
+        run: sudo PYTHON="$(command -v python3)" ./run test acceptance --engine "$ENGINE" --kube-vip "$RUNNER_TEMP/kube-vip.tar"

@@ -7,13 +7,11 @@ import os
 import signal
 import sys
 from collections.abc import Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from kairos_core.errors import KairosError
-
-T = TypeVar("T")
 
 
 def tell(line: str) -> None:
@@ -21,7 +19,7 @@ def tell(line: str) -> None:
     click.echo(line, err=True)
 
 
-def run_to_the_end(work: Coroutine[Any, Any, T]) -> T:
+def run_to_the_end[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine. Clean up and exit with 130 on Ctrl-C or 143 on SIGTERM. Print a KairosError as one line.
 
     Both signals get handlers, because a background job may start with SIGINT ignored.

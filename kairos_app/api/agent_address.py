@@ -155,7 +155,7 @@ def is_unconfigured() -> bool:
     try:
         has_run = os.path.isdir(AGENT_STATE) and bool(os.listdir(AGENT_STATE))
         return not (has_run or known_clusters() or read_documents())
-    except (ConfigError, OSError):  # only an agent has files that this user may not read
+    except ConfigError, OSError:  # only an agent has files that this user may not read
         return False
 
 

@@ -90,7 +90,7 @@ def _is_served(path: Path) -> bool:
         probe.settimeout(1)
         try:
             probe.connect(str(path))
-        except (ConnectionRefusedError, FileNotFoundError):
+        except ConnectionRefusedError, FileNotFoundError:
             return False
         except OSError:
             return True  # full backlog or no permission: assume that a server is running

@@ -172,7 +172,7 @@ class ClusterBridge(OnDemandBridge):
     def _is_outdated(self) -> bool:
         try:
             version, file, digest = json.loads((self.directory / "bridge.json").read_bytes())
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return True
         return bool(version_numbers(version) < version_numbers(__version__) or digest != file_digest(Path(file)))
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kairos_app.api.client_errors import InterruptionError
 
@@ -28,10 +27,9 @@ class _Command:
 
 
 _COMMAND: ContextVar[_Command | None] = ContextVar("command", default=None)
-_T = TypeVar("_T")
 
 
-def retry_read(request: Callable[..., _T], *arguments: object) -> _T:
+def retry_read[T](request: Callable[..., T], *arguments: object) -> T:
     """Call `request(*arguments)`, and repeat it for up to RETRY_TIME while it raises InterruptionError.
 
     `ApiClient` does this for each GET. Use it for a POST that only reads, or that asks again for the same operation.

@@ -4,17 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, fields
-from typing import Any, Literal, TypeVar, cast, dataclass_transform
+from typing import Any, Literal, cast, dataclass_transform
 
 from kairos_app.control.interface import MachineStatus, NodeStatus
 from kairos_core.interfaces.job import Activity
 from kairos_core.model import Finding, Role
 
-Shape = TypeVar("Shape")
-
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
-def shape(**rules: str) -> Callable[[type[Shape]], type[Shape]]:
+def shape[Shape](**rules: str) -> Callable[[type[Shape]], type[Shape]]:
     """Turn a class into a frozen dataclass that describes JSON. `rules` is its pydantic config, for openapi.json."""
 
     def make(described: type[Shape]) -> type[Shape]:

@@ -205,7 +205,7 @@ async def _give(call: Call) -> Response:
         case {"orders": list(texts), **others} if not others:
             try:
                 raws = [b64decode(text, validate=True) for text in texts]
-            except (ValueError, TypeError):
+            except ValueError, TypeError:
                 raise refusal from None
             await call.control.submit_orders(raws)
             return json_response({"taken": len(raws)})

@@ -47,7 +47,7 @@ def socket_owner(client: tuple[str, int], server: tuple[str, int]) -> int | None
         if _HEADER.unpack_from(reply)[1] != _SOCK_DIAG_BY_FAMILY:
             return None
         state, uid, inode = _REPLY.unpack_from(reply, _HEADER.size)
-    except (OSError, ValueError, struct.error):
+    except OSError, ValueError, struct.error:
         return None
     # The kernel reports a socket that its process has closed as root's.
     return int(uid) if state == _TCP_ESTABLISHED and inode else None

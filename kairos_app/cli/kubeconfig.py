@@ -239,7 +239,7 @@ def kubectl_follows_masters(name: str) -> bool:
     try:
         clusters = load_yaml(read_text_file(default_file().expanduser(), _MAX_FILE))["clusters"]
         return any(each["name"] == name and each["cluster"]["server"].startswith(_LOCAL_SERVER) for each in clusters)
-    except (ConfigError, YAMLError, LookupError, TypeError, AttributeError):
+    except ConfigError, YAMLError, LookupError, TypeError, AttributeError:
         return False
 
 

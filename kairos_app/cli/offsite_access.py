@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import redirect_stdout
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -16,10 +16,8 @@ from kairos_core.yaml.encoding import decode_text, read_lines
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.offsite.destination import Destination, parse_destination
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 
-
-def service_options(command: _Command) -> _Command:
+def service_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the options whose values `ask_destination` takes."""
     for option in (
         click.option("--ca", metavar="FILE", default="", help="The certificate of the S3 service's private CA."),

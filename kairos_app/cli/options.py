@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -23,7 +23,6 @@ PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 HAS_CLUSTER_OPTION = "kairos.has_cluster_option"
 """The key in click's `Context.meta` that tells --cluster from $KAIROS_CLUSTER."""
 
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
 
@@ -62,7 +61,7 @@ def _complete_clusters(_: click.Context, __: click.Parameter, start: str) -> lis
     return [name for name in known_clusters() if name.startswith(start)]
 
 
-def cluster_option(f: _F) -> _F:
+def cluster_option[F: Callable[..., Any]](f: F) -> F:
     """Add `--cluster NAME` to a click command. It selects the bridge, file and operator key, and sets no parameter."""
     return click.option(
         "--cluster",
@@ -87,7 +86,7 @@ def _prepare_requests(context: click.Context, _: click.Parameter, api: str | Non
     return api
 
 
-def api_option(f: _F) -> _F:
+def api_option[F: Callable[..., Any]](f: F) -> F:
     """Add `--api ENDPOINT` and `--cluster NAME` to a click command. It passes its parameter `api` to `ApiClient`."""
     return click.option(
         "--api",
@@ -126,7 +125,7 @@ def _wants_json(context: click.Context, _: click.Parameter, value: bool) -> bool
     return value or context.meta.get(__name__, False)
 
 
-def json_option(f: _F) -> _F:
+def json_option[F: Callable[..., Any]](f: F) -> F:
     """Add `--json` and `-o json` to a click command. Either flag sets the parameter `as_json` to True."""
     click.option("--json", "as_json", is_flag=True, callback=_wants_json, help="Print JSON.")(f)
     # Decorators that are applied later append their options to this same list.
@@ -174,7 +173,7 @@ class SecretFile(click.Path):
         return super().convert(value, param, ctx)
 
 
-def config_option(help: str, envvar: str | None = None) -> Callable[[_F], _F]:
+def config_option[F: Callable[..., Any]](help: str, envvar: str | None = None) -> Callable[[F], F]:
     """Return the `--config` option. It sets the parameter `paths` to a tuple, which is empty if no file is given.
 
     `help` should say what the files are used for, and which files are read by default.

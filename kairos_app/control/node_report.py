@@ -6,7 +6,7 @@ import logging
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kairos_app.control.elastic_ip import examine_elastic_ip
 from kairos_app.control.interface import MachineStatus, NodeStatus
@@ -65,7 +65,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_T = TypeVar("_T")
 
 _NAT = "NAT"
 """The name of the discovery check whose message appears in the status."""
@@ -195,7 +194,7 @@ class NodeReport:
     def metrics(self) -> Sequence[Metric]:
         return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
 
-    def _ask_jobs(self, ask: Callable[[Job], _T]) -> Iterator[_T]:
+    def _ask_jobs[T](self, ask: Callable[[Job], T]) -> Iterator[T]:
         for name, job in self._node.parts.jobs.items():
             try:
                 yield ask(job)

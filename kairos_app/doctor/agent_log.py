@@ -13,7 +13,7 @@ from kairos_sdk.service.engine_service import output_lines
 from kairos_sdk.service.supervisor import tail_command
 
 
-def agent_log(lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
+def agent_log(lines: int, *, follow: bool = False) -> AsyncGenerator[str]:
     """Yield the last lines of this process's log, and new ones with `follow`. Remove secrets with `JobHost.redact`.
 
     The log is the file that is its standard error, or its systemd unit's journal. Raises KairosError.

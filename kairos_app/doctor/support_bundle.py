@@ -89,7 +89,7 @@ def _output(command: Sequence[str]) -> str | None:
         done = subprocess.run(
             command, capture_output=True, text=True, check=False, timeout=COMMAND_TIMEOUT, errors="replace"
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     return done.stdout + done.stderr
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from pathlib import PurePath
-from typing import TypeVar
 
 from kairos_core.model import Cause, Command, Finding, FindingKind, Remedy, Severity
 
@@ -14,7 +13,6 @@ SHOWN_FOR = 24 * 3600.0
 MAX_NAMED = 8
 """The most files that the note names."""
 
-_P = TypeVar("_P", bound=PurePath)
 _CHECK = "files"
 _FILE_DAMAGED = FindingKind("file-damaged", cause=Cause.NONE, is_per_machine=True)
 _LEDGER_DAMAGED = FindingKind("ledger-damaged", is_per_machine=True)
@@ -37,7 +35,7 @@ GUESSABLE_IDENTITY = Finding(
 )
 
 
-def examine_damaged_files(found_at: Mapping[_P, float], unix_now: float) -> Iterator[Finding]:
+def examine_damaged_files[P: PurePath](found_at: Mapping[P, float], unix_now: float) -> Iterator[Finding]:
     """Yield a note about the recently damaged files. `found_at` has their paths after they were set aside."""
     recent = [path for path, time in found_at.items() if abs(unix_now - time) < SHOWN_FOR]
     if recent:

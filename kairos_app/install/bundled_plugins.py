@@ -58,7 +58,7 @@ def agreed_plugins(inventories: Iterable[Any], key: str) -> frozenset[str]:
     Only agents that run an archive list them.
     """
     listing = [each for each in inventories if isinstance(each, dict) and each.get("plugins")]
-    lists = [each[key] if isinstance(each.get(key), list) else [] for each in listing]
+    lists: list[list[object]] = [each[key] if isinstance(each.get(key), list) else [] for each in listing]
     names = {name for each in lists for name in each if isinstance(name, str) and _NAME.fullmatch(name)}
     return frozenset(name for name in names if all(name in each for each in lists))
 

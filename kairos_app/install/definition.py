@@ -237,7 +237,7 @@ def read_record(text: str) -> AgentService | None:
                 saved = json.loads(line.removeprefix(_RECORD))
                 saved |= {name: tuple(map(str, saved[name])) for name in ("program", "configs")}
                 return AgentService(**saved)
-            except (ValueError, TypeError, KeyError):
+            except ValueError, TypeError, KeyError:
                 return None
     return None
 

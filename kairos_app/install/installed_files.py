@@ -72,7 +72,7 @@ class ServiceFiles:
             if path.is_symlink() or path.stat().st_mode & 0o7777 != part.mode:
                 return False
             return part.yours or path.read_text() == part.content
-        except (FileNotFoundError, UnicodeDecodeError):
+        except FileNotFoundError, UnicodeDecodeError:
             return False
         except OSError as error:
             raise _refused("read", path, error) from None

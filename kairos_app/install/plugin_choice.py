@@ -124,7 +124,7 @@ def _providers_in_use(current: Path) -> set[tuple[str, str]]:
     command = [str(current / "bin/kairos"), "plugins", "list", "--json", *options]
     try:
         rows = json.loads(subprocess.run(command, capture_output=True, check=True, timeout=LIST_TIMEOUT).stdout)
-    except (subprocess.SubprocessError, ValueError):
+    except subprocess.SubprocessError, ValueError:
         raise ServiceError(
             "the new version has fewer plugins, and the current one cannot tell which are in use. Use an archive with "
             f"all of them, or find the reason with: {' '.join(command)}"

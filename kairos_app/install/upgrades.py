@@ -55,6 +55,6 @@ class AgentVersions(Versions):
                 if tree == self.target("previous"):  # any other tree does this in its self-test
                     inherit_plugins(self, tree)
                 run_self_test(tree)  # in its final place, where it finds the third-party plugins
-            except (ServiceError, OSError):
+            except ServiceError, OSError:
                 self.prune()
                 raise

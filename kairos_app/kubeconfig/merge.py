@@ -38,7 +38,7 @@ _EMPTY = "{apiVersion: v1, kind: Config}"
 class _Resolver(yaml.resolver.BaseResolver):
     """Tells only unquoted values from quoted ones, and leaves their types to kubectl."""
 
-    def resolve(self, kind: type[Node], value: str, implicit: Any) -> str:
+    def resolve(self, kind: type[Node], value: Any, implicit: Any) -> str:
         if kind is not ScalarNode:
             return _MAP if kind is MappingNode else _LIST
         if not implicit[0]:

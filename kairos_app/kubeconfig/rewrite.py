@@ -61,7 +61,7 @@ def yaml_errors() -> Iterator[None]:
         mark = error.problem_mark
         place = f" (line {mark.line + 1}, column {mark.column + 1})" if mark else ""
         raise NotAKubeconfig(f"it is not YAML{place}") from None
-    except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError):  # `!!bool x` is a KeyError
+    except yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError:  # `!!bool x` is a KeyError
         raise NotAKubeconfig("it is not YAML") from None
 
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from ipaddress import IPv4Network, ip_address
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_app.kubeconfig.api_servers import api_addresses, balancer_port, is_ready, needs_balancer, ranked_servers
 from kairos_app.load_balancer.tcp_proxy import Balancer, connect_first
@@ -50,7 +50,7 @@ own load balancer dials the dead master again, and some versions of k3s have no 
 RELAXED_INTERVAL = 10.0
 """Seconds between two closings of a lost master's connections, after the first EAGER seconds."""
 
-Forward: TypeAlias = Callable[[socket.socket], Coroutine[Any, Any, None]]
+type Forward = Callable[[socket.socket], Coroutine[Any, Any, None]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Sequence
-from typing import TypeAlias
 
 from kairos_core.model import Address
 
@@ -21,7 +20,7 @@ CONNECT_TIMEOUT = 5.0
 
 _CHUNK = 1 << 16
 
-Streams: TypeAlias = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+type Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def connect_first(servers: Sequence[Address], timeout: float) -> tuple[Address, Streams] | None:

@@ -144,5 +144,5 @@ def _is_known(name: str, *, is_directory: bool) -> bool:
 def _read_record(state: Path) -> list[str]:
     try:
         return [name for name in json.loads((state / RECORD).read_bytes()) if isinstance(name, str)]
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         return []

@@ -5,15 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address, ip_address
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_core.cluster.machine_names import MAX_COMPARED, MAX_LISTED, unknown_name_message
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId
 
 __all__ = ["MachineNames", "find_machine", "match_machines"]
-
-_Machine = TypeVar("_Machine")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,7 +55,9 @@ class AmbiguousMachineError(ControlError):
         self.peers = peers
 
 
-def find_machine(text: str, machines: Iterable[_Machine], describe: Callable[[_Machine], MachineNames]) -> _Machine:
+def find_machine[Machine](
+    text: str, machines: Iterable[Machine], describe: Callable[[Machine], MachineNames]
+) -> Machine:
     """Return the one machine that `text` means; see `match_machines`. Raises ControlError for none or several."""
     machines = list(machines)
     found = match_machines(text, machines, describe)
@@ -69,9 +69,9 @@ def find_machine(text: str, machines: Iterable[_Machine], describe: Callable[[_M
     return found[0]
 
 
-def match_machines(
-    text: str, machines: Iterable[_Machine], describe: Callable[[_Machine], MachineNames]
-) -> list[_Machine]:
+def match_machines[Machine](
+    text: str, machines: Iterable[Machine], describe: Callable[[Machine], MachineNames]
+) -> list[Machine]:
     """Return the machines that match `text` best: by id, else by address, else by name.
 
     Among those with one name or address, the selected cluster wins, then the exact spelling, then the `preference`.

@@ -10,10 +10,9 @@ from base64 import b32encode, b64encode
 from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha1, sha256, sha512
 from string import ascii_lowercase, digits
-from typing import TypeAlias
 from zlib import adler32
 
-Value: TypeAlias = "str | int | list[str]"
+type Value = "str | int | list[str]"
 
 MAX_RESULT = 1000
 """Maximum length of a function's result. Bounds nested `repeat` calls."""
@@ -31,7 +30,7 @@ def evaluate(action: str, values: Mapping[str, str]) -> str | None:
     words = _WORD.findall(action)
     try:
         found, rest = _pipeline(words, values, MAX_NESTING)
-    except (ValueError, TypeError, IndexError):
+    except ValueError, TypeError, IndexError:
         return None
     if rest or isinstance(found, list):
         return None

@@ -13,7 +13,7 @@ from enum import Enum
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, TypeAlias, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 import pydantic
 from pydantic import AliasChoices, BaseModel
@@ -22,7 +22,7 @@ from pydantic.fields import FieldInfo
 from kairos_core.settings import SecretStr, Settings, settings_fields
 from kairos_core.yaml.tree import YamlNode
 
-Model: TypeAlias = type[BaseModel] | type[Settings]
+type Model = type[BaseModel] | type[Settings]
 
 _SECRETS = (SecretStr, pydantic.Secret, pydantic.SecretBytes, pydantic.SecretStr)
 _TEXT = (

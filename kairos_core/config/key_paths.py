@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Any, TypeAlias, get_origin
+from typing import Any, get_origin
 
 from kairos_core.config.introspection import Model, entry_models, fields, models, types
 from kairos_core.config.sections import CloudConfig
 from kairos_core.yaml.tree import Path
 
-Sections: TypeAlias = Mapping[str, Model]
+type Sections = Mapping[str, Model]
 """The settings models of the plugins, by the dotted path of their section."""
 
 MAX_DEPTH = 6

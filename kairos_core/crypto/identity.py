@@ -67,6 +67,6 @@ def is_signed_by(peer: PeerId, message: bytes, signature: bytes) -> bool:
     """Return True if `signature` is the peer's signature of the message. Takes about 140 us."""
     try:
         _public_key(peer).verify(signature, message)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True

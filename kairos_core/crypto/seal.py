@@ -135,7 +135,7 @@ def open_sealed(name: str, key: X25519PrivateKey, sealed: Mapping[str, object], 
         own = key.public_key().public_bytes_raw()
         content_key = _wrapping(key, public, public, own, context).decrypt(bytes(12), wrapped, None)
         return AESGCM(content_key).decrypt(bytes(12), text, context)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise ProtocolError(Drop.UNSEAL, "sealed secret") from None
 
 
@@ -158,7 +158,7 @@ def unseal(identity: Identity, sealed: bytes, context: bytes) -> bytes:
     try:
         cipher = _wrapping(key, public, public, key.public_key().public_bytes_raw(), context)
         return cipher.decrypt(bytes(12), sealed[32:], context)
-    except (InvalidTag, ValueError):
+    except InvalidTag, ValueError:
         raise ProtocolError(Drop.UNSEAL, "sealed secret") from None
 
 

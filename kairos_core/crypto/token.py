@@ -269,7 +269,7 @@ def _decode(text: str) -> dict[str, Any]:
     try:
         # Read all scalars as strings, as Go does: a room named `yes` or `0123` stays a string.
         document = load_yaml_strings(raw)
-    except (yaml.YAMLError, ValueError, RecursionError):
+    except yaml.YAMLError, ValueError, RecursionError:
         if raw.startswith((b"kairos:", b"otp:")):
             raise ConfigError(
                 f"the network token is incomplete: it starts correctly, but a part is missing or changed. {_COPY_AGAIN}"

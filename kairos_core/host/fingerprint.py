@@ -90,7 +90,7 @@ class FingerprintFile:
         try:
             document = read_json(self._file)
             return Fingerprint(str(document["system"]), frozenset(map(str, document["cards"])))
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             return None
 
 

@@ -25,7 +25,7 @@ from ipaddress import (
     ip_interface,
     ip_network,
 )
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core.host.netlink_events import Cache as Cache  # noqa: PLC0414 - part of this public module
 from kairos_core.host.netlink_events import Monitor as Monitor  # noqa: PLC0414
@@ -53,7 +53,7 @@ from kairos_core.net.prefixes import Prefix
 from kairos_core.system import IS_LINUX
 from kairos_core.system.addresses import read_adapters
 
-Ip: TypeAlias = IPv4Address | IPv6Address
+type Ip = IPv4Address | IPv6Address
 
 PROTOCOL = 75
 """Marks the routes and rules that Kairos owns (`ip route show proto 75`). No other known software uses this number."""

@@ -13,13 +13,10 @@ from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
 from copy import copy
 from functools import wraps
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any
 
 from kairos_core.system import IS_LINUX
 from kairos_core.system.addresses import netlink_socket
-
-_T = TypeVar("_T")
-_P = ParamSpec("_P")
 
 DEBOUNCE = 0.1
 """Seconds that `Monitor.wait` collects further changes: a new DHCP lease removes one address and adds another."""
@@ -70,16 +67,16 @@ class Monitor:
             self._socket.close()
 
 
-class Cache(Generic[_T]):
+class Cache[T]:
     """Keeps the result of `read` until the kernel reports a changed interface, address or route. Close after use."""
 
-    def __init__(self, read: Callable[[], _T]) -> None:
+    def __init__(self, read: Callable[[], T]) -> None:
         self._read = read
         self._socket = _subscribe(_LINK_GROUP | _ADDRESS_GROUPS | _ROUTE_GROUPS | _NEXTHOP_GROUP)
-        self._result: list[_T] = []
+        self._result: list[T] = []
         self._expires_at = 0.0
 
-    def get(self) -> _T:
+    def get(self) -> T:
         """Return the cached result, or call `read` again if the network has changed since the last call."""
         has_changed = self._socket is None or _drain(self._socket) or not self._result
         now = time.monotonic()
@@ -122,14 +119,14 @@ def cached_reads() -> Iterator[None]:
         _CACHED.reset(token)
 
 
-def until_changed(read: Callable[_P, _T]) -> Callable[_P, _T]:
+def until_changed[**P, T](read: Callable[P, T]) -> Callable[P, T]:
     """Mark a function whose result depends only on its arguments, and on the interfaces, addresses and routes.
 
     It must raise if it cannot read them, or its substitute would be cached. Each caller gets a shallow copy.
     """
 
     @wraps(read)
-    def cached(*arguments: _P.args, **options: _P.kwargs) -> _T:
+    def cached(*arguments: P.args, **options: P.kwargs) -> T:
         scope = _CACHED.get()
         if scope is None or scope[0] != _this_thread():
             return read(*arguments, **options)
@@ -137,7 +134,7 @@ def until_changed(read: Callable[_P, _T]) -> Callable[_P, _T]:
         key = (read, arguments, *options.items())
         if key not in results:
             results[key] = read(*arguments, **options)
-        result: _T = results[key]
+        result: T = results[key]
         return copy(result)
 
     return cached

@@ -12,13 +12,11 @@ import struct
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 from kairos_core.host.netlink_events import forget_reads, until_changed
 from kairos_core.host.partial_import import import_parts
 from kairos_core.system.addresses import netlink_socket
-
-_T = TypeVar("_T")
 
 # RTM_NEW*: the types of messages.
 LINK = 16
@@ -47,7 +45,7 @@ _HEADER_SIZE = 16  # of struct nlmsghdr
 
 # A decoder returns the interface index, and a function that builds the value from the interface name. Names are
 # resolved on every read, so a cached result stays valid when an interface is renamed.
-Decoded: TypeAlias = tuple[int, Callable[[str], _T]] | None
+type Decoded[T] = tuple[int, Callable[[str], T]] | None
 
 _last_read: dict[tuple[int, int], dict[bytes, Decoded[Any]]] = {}
 
@@ -58,13 +56,13 @@ def interface_names() -> dict[int, str]:
     return dict(socket.if_nameindex())
 
 
-def read_table(
+def read_table[T](
     kind: int,
-    decode: Callable[[Any], Decoded[_T]],
+    decode: Callable[[Any], Decoded[T]],
     attributes: str,
     family: int = 0,
     only: Mapping[str, int] | None = None,
-) -> list[_T]:
+) -> list[T]:
     """Dump a kernel table. Decoding is slow, so only entries that differ from those of the last read are decoded.
 
     `only` has the fields or attributes by which the kernel filters the table.
@@ -75,7 +73,7 @@ def read_table(
             break  # otherwise the table changed during the dump, and entries may be missing
     names = {0: "", **interface_names()}
     last = _last_read.get((kind, family), {})
-    current: dict[bytes, Decoded[_T]] = {}
+    current: dict[bytes, Decoded[T]] = {}
     for reply in replies:
         entry = _trim(reply, *_layout(kind, attributes))
         if entry in last:

@@ -21,7 +21,7 @@ def import_parts(package: str, names: Sequence[str]) -> list[ModuleType]:
         sys.modules[package] = module_from_spec(spec)
         try:
             return _import(package, names)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             pass  # in this version of the library, a module needs a name from `__init__.py`
         finally:
             _forget(package)

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec, TypeVar
 
 __all__ = ["BackgroundWriter", "finish_in_thread"]
 
-P = ParamSpec("P")
-T = TypeVar("T")
 
-
-async def uninterrupted(work: Awaitable[T]) -> T:
+async def uninterrupted[T](work: Awaitable[T]) -> T:
     """Await `work` to its end, however often the caller is cancelled. A cancellation is raised afterwards."""
     task = asyncio.ensure_future(work)
     cancellation = None
@@ -27,7 +23,7 @@ async def uninterrupted(work: Awaitable[T]) -> T:
     return task.result()
 
 
-async def finish_in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+async def finish_in_thread[**P, T](work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
     """Run a blocking function in a thread, and wait for it to finish even if the caller is cancelled.
 
     So the function cannot change a file after the caller has ended.

@@ -11,17 +11,17 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core.errors import NetworkError
 from kairos_core.model import Address, PeerId, Reachability
 
 __all__ = ["ExternalAddressSource", "RelayedAddressSource"]
 
-Receive: TypeAlias = Callable[[bytes, Address], None]
+type Receive = Callable[[bytes, Address], None]
 """A callback that receives a datagram and its source address."""
 
-Send: TypeAlias = Callable[[bytes, Address], None]
+type Send = Callable[[bytes, Address], None]
 """Sends a datagram to an IP address, best effort."""
 
 

@@ -135,7 +135,7 @@ def _request(request: str, fields: Mapping[str, object], body: str) -> Request:
     headers = [(name, str(value)) for name, value in fields.items()]
     try:
         return Request(h11.Request(method=method, target=target, headers=headers), body.encode())
-    except (h11.LocalProtocolError, UnicodeError):  # their messages quote the header, which may have a token
+    except h11.LocalProtocolError, UnicodeError:  # their messages quote the header, which may have a token
         raise OSError("the request has a character that HTTP does not allow") from None
 
 

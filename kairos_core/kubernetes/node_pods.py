@@ -77,7 +77,7 @@ class NodePods:
             self.secrets |= secrets_of(pods)
         except EngineError as error:
             raise EngineError(f"cannot list the pods of {self._name}: {error}") from None
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise EngineError(f"cannot list the pods of {self._name}: the answer is not a list of pods") from None
         return pods
 
@@ -182,6 +182,6 @@ class NodePods:
             if status < HTTPStatus.MULTIPLE_CHOICES:
                 return answer
             reason = str(answer["message"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             reason = text.strip()
         raise EngineError(f"status {status}: {reason[-MAX_REASON:]}")

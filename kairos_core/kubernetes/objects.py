@@ -13,14 +13,14 @@ import re
 import ssl
 from collections.abc import Mapping, Sequence
 from http import HTTPStatus
-from typing import Any, TypeAlias
+from typing import Any
 from urllib.parse import quote, urlencode
 
 from kairos_core.errors import ApiServerUnavailableError, EngineError
 from kairos_core.kubernetes.api_requests import NAMES, AnswerTooLargeError, request_server, silence
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 
-Object: TypeAlias = Mapping[str, Any]
+type Object = Mapping[str, Any]
 
 MANAGED_BY = "app.kubernetes.io/managed-by"
 
@@ -198,7 +198,7 @@ def has_fields(present: Any, wanted: Any) -> bool:
         return isinstance(present, Mapping) and all(has_fields(present.get(key), wanted[key]) for key in wanted)
     if isinstance(wanted, list):
         items = present or []  # the server writes an empty list as null
-        return len(items) == len(wanted) and all(map(has_fields, items, wanted))
+        return len(items) == len(wanted) and all(map(has_fields, items, wanted, strict=True))
     return bool(present == wanted)
 
 
@@ -212,6 +212,6 @@ def _without_none(value: Any) -> Any:
 def _parse(text: str) -> Object | None:
     try:
         document = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return document if isinstance(document, dict) else None

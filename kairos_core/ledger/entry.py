@@ -148,7 +148,7 @@ def unpack(raw: bytes) -> Any:
             raw, raw=False, strict_map_key=True, use_list=True,
             max_str_len=limit, max_bin_len=limit, max_array_len=limit, max_map_len=limit, max_ext_len=0,
         )  # fmt: skip
-    except (ValueError, RecursionError, TypeError, msgpack.UnpackException):
+    except ValueError, RecursionError, TypeError, msgpack.UnpackException:
         raise ProtocolError(Drop.MALFORMED, "msgpack") from None
 
 

@@ -9,12 +9,10 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from ipaddress import IPv4Network, IPv6Network, ip_network
-from typing import Generic, TypeAlias, TypeVar
 
-Prefix: TypeAlias = IPv4Network | IPv6Network
-Value = TypeVar("Value")
+type Prefix = IPv4Network | IPv6Network
 
-_Levels: TypeAlias = tuple[tuple[int, dict[int, Value]], ...]
+type _Levels[Value] = tuple[tuple[int, dict[int, Value]], ...]
 
 NEVER_ROUTED: tuple[Prefix, ...] = tuple(
     ip_network(text)
@@ -58,7 +56,7 @@ class ConnectedNetwork:
         return self.prefix.version == other.version and self.prefix.overlaps(other)
 
 
-class Prefixes(Generic[Value]):
+class Prefixes[Value]:
     """A longest-prefix-match table from IPv4 and IPv6 prefixes to values.
 
     A lookup reads one dictionary per distinct prefix length, longest first. It takes 0.3 us, plus 0.06 us per length. A
@@ -80,7 +78,7 @@ class Prefixes(Generic[Value]):
         return None
 
 
-def _levels(entries: Mapping[Prefix, Value], version: int) -> _Levels[Value]:
+def _levels[Value](entries: Mapping[Prefix, Value], version: int) -> _Levels[Value]:
     by_length: dict[int, dict[int, Value]] = {}
     for prefix, value in entries.items():
         if prefix.version == version:

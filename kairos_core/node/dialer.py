@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kairos_core.gossip.state_machine import Gossip
 from kairos_core.model import Address, PeerId
@@ -156,10 +155,7 @@ def _merge_requests(one: SyncRequest | None, other: SyncRequest) -> SyncRequest:
     return SyncRequest(tuple(give), tuple(want))
 
 
-_Value = TypeVar("_Value")
-
-
-def remember(table: dict[Address, _Value], address: Address, value: _Value) -> None:
+def remember[Value](table: dict[Address, Value], address: Address, value: Value) -> None:
     """Store a value for an address, in a table that keeps only the last MAX_REMEMBERED addresses."""
     table.pop(address, None)
     table[address] = value

@@ -83,5 +83,5 @@ def _source(module: str) -> str:
             path = Path(directory, *parts)
             files += [path / "__init__.py", path.with_suffix(".py")]
         return next((file.read_text("utf-8", "replace") for file in files if file.is_file()), "")
-    except (ImportError, OSError, ValueError):
+    except ImportError, OSError, ValueError:
         return ""

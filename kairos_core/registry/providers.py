@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from typing import TYPE_CHECKING, Any, TypeAlias, Unpack, cast
+from typing import TYPE_CHECKING, Any, Unpack, cast
 
 import click
 
@@ -23,7 +23,7 @@ from kairos_core.settings import Settings, joined, settings_fields
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
-Model: TypeAlias = "type[Settings] | type[BaseModel]"
+type Model = "type[Settings] | type[BaseModel]"
 """The class of a configuration section: derived from Settings, or from pydantic, which costs an agent 15 MB."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9_-]{0,39}")
@@ -169,7 +169,7 @@ def can_join(section: str, models: Sequence[Model]) -> bool:
 
 def joined_model(models: Sequence[Model]) -> Model:
     """Return one settings model that combines all plugins' models for a configuration section (see `can_join`)."""
-    return models[0] if len(models) == 1 else joined(tuple(cast("Sequence[type[Settings]]", models)))
+    return models[0] if len(models) == 1 else joined(cast("Any", tuple(models)))
 
 
 def _required(model: Model) -> list[str]:

@@ -94,7 +94,7 @@ def _read(file: Path, **fields: type) -> Any:
     try:
         saved = read_json(file)
         return saved if all(isinstance(saved[name], kind) for name, kind in fields.items()) else None
-    except (OSError, ValueError, TypeError, KeyError):
+    except OSError, ValueError, TypeError, KeyError:
         return None
 
 

@@ -33,7 +33,6 @@ def seconds_asleep() -> int:
 async def wait_until_set(event: asyncio.Event, seconds: float | None) -> bool:
     """Wait for an event, for at most `seconds` (None: no limit). Return False if the time has run out."""
     try:
-        # Not wait_for: in Python 3.11 it loses a cancellation that coincides with the event, and the agent never exits.
         async with asyncio.timeout(seconds):
             return await event.wait()
     except TimeoutError:

@@ -93,7 +93,7 @@ def load_trust_state(holder: SecretRotation, state: Path) -> TrustState:
         return TrustState(holder, unpack(read_intact(file, _is_packed)))
     except FileNotFoundError:
         return TrustState(holder)
-    except (OSError, ProtocolError):
+    except OSError, ProtocolError:
         logger.error(
             "the list of known members in %s cannot be read and will be recreated; other nodes have the same list", file
         )

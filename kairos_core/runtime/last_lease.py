@@ -21,7 +21,7 @@ def saved_lease(state: Path) -> tuple[IPv4Address, str] | None:
     try:
         address, peer = read_intact(state / FILE, is_lines).decode().split()
         return IPv4Address(address), peer
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator, Mapping
-from typing import TypeVar
 
 from kairos_core.interfaces import Discovery
 from kairos_core.model import Address, PeerId, Reachability
-
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +39,7 @@ class NatTraversal:
         found = next(self._ask(lambda discovery: discovery.reachability()), None)
         return Reachability.FORWARDED if found is not Reachability.BLOCKED and self.mapped(port) else found
 
-    def _ask(self, question: Callable[[Discovery], T | None]) -> Iterator[T]:
+    def _ask[T](self, question: Callable[[Discovery], T | None]) -> Iterator[T]:
         for name, discovery in self._discoveries.items():
             try:
                 answer = question(discovery)

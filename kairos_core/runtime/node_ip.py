@@ -126,7 +126,7 @@ def saved_node_ip(state: Path) -> str:
     """Return the node IP that an agent has saved in a state directory, or ""."""
     try:
         return read_intact(state / _FILE).decode()[:64].strip()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ""
 
 

@@ -31,7 +31,7 @@ def rank_relays(target: MemberState, alive: Collection[MemberState]) -> list[Mem
     return sorted(direct, key=lambda it: (it is not target.witness, it not in witnesses, -(it.round_trip or 0.0)))
 
 
-async def search_paths(driver: GossipDriver, target: MemberState) -> AsyncGenerator[MemberState, None]:
+async def search_paths(driver: GossipDriver, target: MemberState) -> AsyncGenerator[MemberState]:
     """Yield each member that passes a ping on to `target`, and `target` itself if it answers directly."""
     membership = driver.gossip.membership
     replies = asyncio.Queue[EchoReply]()

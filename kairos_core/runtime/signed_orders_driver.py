@@ -69,7 +69,7 @@ class OrderFile:
         for number, line in enumerate(_read_lines(self._file), 1):
             try:
                 self.book.restore(bytes.fromhex(line))
-            except (ValueError, ProtocolError):
+            except ValueError, ProtocolError:
                 logger.error(
                     "line %d of %s is ignored: it is damaged, or not signed with the operator key", number, self._file
                 )

@@ -48,7 +48,7 @@ def _load_encrypted(context: ssl.SSLContext, pem: bytes) -> None:
     password = os.urandom(32).hex().encode()
     try:
         key = serialization.load_pem_private_key(pem, None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise ssl.SSLError("the private key is invalid") from None
     encrypted = key.private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(password)

@@ -77,7 +77,7 @@ def _delete(path: Path, own_disks: Collection[Path]) -> None:
     if sys.platform != "win32":
         try:
             parent = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         _Deletion(path, parent, own_disks).run()
     elif path.is_dir() and not path.is_symlink():

@@ -25,7 +25,6 @@ from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from enum import IntEnum
 from random import Random
-from typing import TypeVar
 
 from kairos_core.crypto.keyring import Keyring, NetworkKey
 from kairos_core.crypto.seal import NONCE, SEAL_OVERHEAD, DatagramSeal, key_id_of
@@ -285,11 +284,7 @@ def plain_name(name: str) -> str:
     return re.sub(r"[^A-Za-z0-9._-]", "?", name[:MAX_NAME])
 
 
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
-
-
-def _remember(table: dict[_Key, _Value], key: _Key, value: _Value, most: int) -> None:
+def _remember[Key, Value](table: dict[Key, Value], key: Key, value: Value, most: int) -> None:
     table.pop(key, None)
     table[key] = value
     if len(table) > most:

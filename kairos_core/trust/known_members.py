@@ -175,7 +175,7 @@ def _decode_network_ids(value: Any) -> dict[PeerId, str]:
     try:
         rows = zip(value["machines"], value["network_ids"], strict=True)
         return {PeerId(key): str(text)[:MAX_NETWORK_ID] for (key, _), text in rows if text and isinstance(key, bytes)}
-    except (TypeError, ValueError, KeyError):
+    except TypeError, ValueError, KeyError:
         return {}
 
 
@@ -183,5 +183,5 @@ def _decode(value: Any) -> tuple[tuple[str, ...], dict[PeerId, str]]:
     try:
         rows = ((key, name) for key, name in value["machines"] if isinstance(key, bytes))
         return tuple(value["eras"]), {PeerId(key): plain_name(str(name)) for key, name in rows}
-    except (TypeError, ValueError, KeyError):
+    except TypeError, ValueError, KeyError:
         return (), {}

@@ -85,7 +85,7 @@ def compose(name: str, text: str, order: int = 0) -> Composed:
             composer.receive(event)
     except yaml.MarkedYAMLError as error:
         raise ConfigError(syntax_error(name, error, text, _TOO_DEEP)) from None
-    except (yaml.YAMLError, UnicodeError):
+    except yaml.YAMLError, UnicodeError:
         raise ConfigError(forbidden_character(name, text)) from None
     root = composer.root
     suspects = frozenset(composer.suspects)
@@ -161,7 +161,7 @@ def _is_same(first: YamlNode, second: YamlNode) -> bool:
         has_same_keys = first.value.keys() == second.value.keys()
         return has_same_keys and all(_is_same(child, second.children[key]) for key, child in first.value.items())
     if isinstance(first.value, list) and isinstance(second.value, list):
-        return len(first.value) == len(second.value) and all(map(_is_same, first.value, second.value))
+        return len(first.value) == len(second.value) and all(map(_is_same, first.value, second.value, strict=True))
     if type(first.value) is not type(second.value):  # for Python, true equals 1
         return False
     if type(first.value) in (int, float):  # a text setting keeps the spelling, so 1.10 is not 1.1

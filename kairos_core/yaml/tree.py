@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, TypeAlias
+from typing import Any
 
-Scalar: TypeAlias = "str | int | float | bool | None"
-Path: TypeAlias = tuple[str, ...]
+type Scalar = "str | int | float | bool | None"
+type Path = tuple[str, ...]
 
 _KEY = re.compile(r"[A-Za-z0-9_.<-]{1,40}")
 _DOMAIN = re.compile(r"([a-z0-9-]{1,63}\.){1,8}([a-z]{2,20}|[0-9]{1,3})(:[0-9]{1,5})?")

@@ -45,8 +45,8 @@ class _Word(str):
 class _Resolver(yaml.resolver.Resolver):
     """Takes an unquoted word for text only if PyYAML and Go both do."""
 
-    def resolve(self, kind: type[yaml.Node], value: str, implicit: Any) -> str:
-        tag: str = super().resolve(kind, value, implicit)  # type: ignore[no-untyped-call]
+    def resolve(self, kind: Any, value: Any, implicit: Any) -> str:
+        tag: str = super().resolve(kind, value, implicit)
         if tag == _TEXT and implicit[0] and (go_scalar(value) != value or _LIKE_A_NUMBER_OR_DATE.match(value)):
             return _AMBIGUOUS
         return tag

@@ -55,7 +55,7 @@ async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) 
     raise RefusedError("it has refused the request")
 
 
-async def stream(port: int, context: ssl.SSLContext, method: str, request: bytes) -> AsyncGenerator[bytes, None]:
+async def stream(port: int, context: ssl.SSLContext, method: str, request: bytes) -> AsyncGenerator[bytes]:
     """Like `call`, but yield all answers. An error of the server ends them like a success."""
     headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"localhost:{port}"}
     headers |= {"content-type": "application/grpc", "te": "trailers"}

@@ -41,7 +41,7 @@ def uid_of(stored: bytes | None) -> str:
             uid = protobuf_field(protobuf_field(protobuf_field(stored[len(_PROTOBUF) :], 2), 1), 5).decode()
         else:
             uid = json.loads(stored)["metadata"]["uid"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         uid = ""
     if not (isinstance(uid, str) and uid and uid.isprintable()):
         raise ValueError("the namespace kube-system in the snapshot is damaged or encrypted")

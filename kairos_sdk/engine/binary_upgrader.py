@@ -340,7 +340,7 @@ class BinaryUpgrader(Upgrader):
         try:
             saved = json.loads(self.disk.read(self._file) or "{}")
             return _Record(saved.get("version", ""), saved.get("previous", ""), tuple(saved.get("programs", ())))
-        except (ValueError, TypeError, AttributeError):
+        except ValueError, TypeError, AttributeError:
             raise EngineError(f"{self._file} is damaged. Remove it, and upgrade Kubernetes again.") from None
 
 

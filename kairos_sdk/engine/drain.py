@@ -97,7 +97,7 @@ class Kubectl:
             raise EngineError(f"cannot get the node {name}: {complaint(errors)}")
         try:
             return _parse(json.loads(output)) if output.strip() else None
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise EngineError(f"cannot get the node {name}: the response is not a Node") from None
 
     async def running_nodes(self) -> set[str]:
@@ -112,14 +112,14 @@ class Kubectl:
                 for each in node["status"].get("conditions", ())
                 if each["type"] == "Ready" and each["status"] != "Unknown"
             }
-        except (ValueError, KeyError, TypeError, AttributeError):
+        except ValueError, KeyError, TypeError, AttributeError:
             raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
 
     async def node_addresses(self) -> set[str]:
         """Return the internal addresses of all nodes. Raises EngineError."""
         try:
             return {address for node in await self._list("nodes") for address in _parse(node).addresses}
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
 
     async def pods_on(self, node_name: str) -> list[Object]:
@@ -127,7 +127,7 @@ class Kubectl:
         pods = await self._list("pods", f"--field-selector=spec.nodeName={node_name}")
         try:
             return list(filter(is_drained, pods))
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             raise EngineError(f"cannot list the pods of {node_name}: the response is not a list of pods") from None
 
     async def budgets(self) -> list[Object]:
@@ -140,7 +140,7 @@ class Kubectl:
             raise EngineError(f"cannot list the {resource}: {complaint(errors)}")
         try:
             return list(json.loads(output)["items"])
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise EngineError(f"cannot list the {resource}: the response is not a list") from None
 
     async def drain(self, node: ClusterNode) -> None:

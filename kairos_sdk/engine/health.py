@@ -109,7 +109,7 @@ async def ask_kubelet(port: int) -> bool:
     """Return True if the kubelet on this machine is healthy."""
     try:
         status, _ = await ask_local(port, "/healthz")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return status == 200
 
@@ -130,7 +130,7 @@ async def node_names(credentials: Credentials) -> tuple[str, ...]:
         return ()
     try:
         return tuple(sorted(_name_of(item) for item in json.loads(text)["items"]))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return ()
 
 

@@ -65,7 +65,7 @@ def convert(saved: str, family: str, program: str, *, is_legacy: bool = False) -
         elif line.startswith("-A "):
             try:
                 expressions = list(_expressions(shlex.split(line)[2:], family, chains))
-            except (ValueError, IndexError):
+            except ValueError, IndexError:
                 expressions = [{"xt": None}]
             yield {"rule": {"family": family, "table": table, "chain": line.split()[1], "expr": expressions}}
 

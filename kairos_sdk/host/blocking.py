@@ -6,16 +6,14 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_core.host.threads import BackgroundWriter, finish_in_thread
 
 __all__ = ["BackgroundWriter", "finish_in_thread"]
 
-T = TypeVar("T")
 
-
-async def in_thread(work: Callable[[threading.Event], T]) -> T:
+async def in_thread[T](work: Callable[[threading.Event], T]) -> T:
     """Run `work` in a new thread; return its result or raise its exception.
 
     The event is set when the caller stops waiting, and `work` should then return. `asyncio.to_thread` does not fit: the

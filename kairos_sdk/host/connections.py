@@ -91,7 +91,7 @@ def has_connections(address: Address) -> bool:
     try:
         with _open() as kernel:
             return any(_find(kernel, address))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return True
 
 

@@ -19,7 +19,7 @@ from http.client import HTTPException, InvalidURL
 from itertools import chain
 from pathlib import Path
 from string import punctuation
-from typing import Protocol, TypeVar
+from typing import Protocol
 from urllib.parse import quote, urljoin, urlsplit
 from urllib.request import url2pathname
 
@@ -54,7 +54,6 @@ MAX_REDIRECTS = 10
 
 _RETRY_ADVICE = "Check the network and the server; a partial download is kept, and the next attempt resumes it."
 _log = logging.getLogger(__name__)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -183,7 +182,7 @@ class Downloader:
                         f"{url} is larger than {self.largest >> 20} MB, so it is not {self.name}. {advice}"
                     )
 
-    def _retry(self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
+    def _retry[T](self, url: str, attempt: Callable[[float], T], limit: float = math.inf) -> T:
         """Call `attempt`, and call it again when the connection breaks. Raises EngineError."""
         if has_login(url):
             raise _failure(f"the files of {self.name}", "the URL has a login", LOGIN_ADVICE)

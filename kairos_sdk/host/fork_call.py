@@ -7,14 +7,12 @@ import pickle
 import sys
 import traceback
 from collections.abc import Callable
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from kairos_core.errors import KairosError
 
-T = TypeVar("T")
 
-
-class ForkCall(Generic[T]):
+class ForkCall[T]:
     """A function call in a child process. The constructor starts it, and `result` waits for it.
 
     The child is a fork, so create it before any thread or event loop. The result or exception is pickled and returned

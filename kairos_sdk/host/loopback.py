@@ -7,15 +7,12 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
-
-_Result = TypeVar("_Result")
 
 _NO_LISTENER = (errno.ECONNREFUSED, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT, errno.ENETUNREACH)
 """The errors of a closed port, and of a machine without IPv6."""
 
 
-async def on_loopback(request: Callable[[str], Awaitable[_Result]]) -> _Result:
+async def on_loopback[Result](request: Callable[[str], Awaitable[Result]]) -> Result:
     """Make a request to 127.0.0.1, and to ::1 if nothing listens there. Raises the errors of the request."""
     try:
         return await request("127.0.0.1")

@@ -18,7 +18,7 @@ def login_for(host: str) -> str | None:
         entries = netrc.netrc(file).hosts
     except FileNotFoundError:
         return None
-    except (OSError, ValueError, netrc.NetrcParseError):  # the error's text may quote a password
+    except OSError, ValueError, netrc.NetrcParseError:  # the error's text may quote a password
         _log.warning("%s is ignored, because it is unreadable or invalid", file)
         return None
     for name, (user, _, password) in entries.items():

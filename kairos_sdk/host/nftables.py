@@ -89,7 +89,7 @@ def read_ruleset() -> Sequence[Mapping[str, Any]] | None:
             timeout=NFT_TIMEOUT,
         )
         return list(json.loads(done.stdout)["nftables"])
-    except (OSError, subprocess.SubprocessError, ValueError, KeyError):
+    except OSError, subprocess.SubprocessError, ValueError, KeyError:
         return None
 
 

@@ -76,7 +76,7 @@ def default_oom_score() -> Iterator[None]:
 def _read(pid: int | None) -> int:
     try:
         return int(_file(pid).read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return DEFAULT
 
 

@@ -9,7 +9,7 @@ import sys
 from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import AsyncIterator, Awaitable, Iterable
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_core.host.threads import uninterrupted
 from kairos_sdk.host.oom_score import default_oom_score
@@ -18,8 +18,6 @@ KILL_TIMEOUT = 30.0
 """Seconds to wait for a killed process. One that takes longer is blocked in the kernel."""
 
 _KILL = getattr(signal, "SIGKILL", signal.SIGTERM)
-
-T = TypeVar("T")
 
 
 @asynccontextmanager

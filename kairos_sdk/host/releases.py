@@ -74,7 +74,7 @@ def is_signed(content: bytes, signature: bytes, public_key: bytes) -> bool:
     """
     try:
         key = load_ssh_public_key(decode_text(public_key, "the release key").strip().encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         key = None
     if not isinstance(key, Ed25519PublicKey):
         raise ConfigError("the release key is not an Ed25519 public key. Name a file that starts with ssh-ed25519.")
@@ -83,6 +83,6 @@ def is_signed(content: bytes, signature: bytes, public_key: bytes) -> bool:
     try:
         blob = base64.b64decode(b"".join(line for line in signature.splitlines() if not line.startswith(b"-----")))
         key.verify(blob[-64:], message)  # the fields before it only repeat the key and parts of the message
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return False
     return True

@@ -44,7 +44,7 @@ def _applies(rule: Sequence[str], packet: Packet) -> bool:
             and (not ip_network(destination).is_multicast or ip_address(packet.destination).is_multicast)
             and (source == _ANYWHERE or (packet.source != "" and ip_address(packet.source) in ip_network(source)))
         )
-    except (ValueError, IndexError):  # a rule in the format of another ufw version
+    except ValueError, IndexError:  # a rule in the format of another ufw version
         return False
 
 

@@ -6,15 +6,14 @@ from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from enum import Enum
 from ipaddress import ip_network
-from typing import TypeAlias
 
 from kairos_core.host.netlink import LOCAL, LOCAL_TABLE, MAIN_TABLE, PROTOCOL, InterfaceAddress, Route, Rule
 from kairos_core.net.prefixes import Prefix
 from kairos_sdk.kernel.state import DesiredLink, DesiredState, ObservedState, Sysctl
 from kairos_sdk.kernel.sysctls import DISABLE_IPV6, desired_sysctls
 
-Piece: TypeAlias = DesiredLink | InterfaceAddress | Route | Rule | Sysctl
-_Slot: TypeAlias = tuple[int, Prefix, int]  # table, destination and metric: one route per slot is in effect
+type Piece = DesiredLink | InterfaceAddress | Route | Rule | Sysctl
+type _Slot = tuple[int, Prefix, int]  # table, destination and metric: one route per slot is in effect
 
 _KERNEL = 2  # RTPROT_KERNEL
 

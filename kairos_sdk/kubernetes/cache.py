@@ -8,7 +8,7 @@ import weakref
 from collections.abc import AsyncIterator, Callable, Hashable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from kairos_core import EngineError, Finding, JobHost, Severity
 from kairos_core.model import Command, Remedy
@@ -24,13 +24,12 @@ FAILING_AFTER = 15.0
 MAX_PROBLEMS = 5
 """Objects of one table that get a finding each. One more finding counts the others."""
 
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True)
-class Query(Generic[T]):
+class Query[T]:
     """What a reader needs of a kind. Readers with equal queries share one table.
 
     `keep` returns the needed part of an object, or None to ignore it. It raises ValueError if the object is over a
@@ -62,7 +61,7 @@ class Cache:
         self._watches: dict[Scope, _SharedWatch] = {}
 
     @asynccontextmanager
-    async def follow(
+    async def follow[T](
         self, query: Query[T], changed: Callable[[Mapping[str, T | None]], None]
     ) -> AsyncIterator[Table[T]]:
         """Provide a table, and keep it current. It is empty until it `is_synced`, unless another reader has filled it.

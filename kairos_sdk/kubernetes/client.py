@@ -8,7 +8,7 @@ import logging
 import time
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from http import HTTPStatus
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
@@ -46,7 +46,6 @@ to. A connection that has died behind a proxy is noticed only because the watch 
 RETRY_DELAYS = (0.5, 5.0)
 """The first and the longest pause after a failed watch, in seconds."""
 
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -259,7 +258,7 @@ class Follower:
         return version
 
 
-class Watch(Generic[T]):
+class Watch[T]:
     """Follows the objects of a kind, and lists them again after any failure.
 
     `keep` returns the part of an object that is needed, or None to ignore it; nothing else stays in memory. `objects`

@@ -78,7 +78,7 @@ async def _execute(client: KubernetesClient, pod: Object, query: Object) -> tupl
     return _exit_code(bytes(status)), bytes(output)
 
 
-async def _pieces(credentials: Credentials, target: str) -> AsyncGenerator[tuple[int, bytes], None]:
+async def _pieces(credentials: Credentials, target: str) -> AsyncGenerator[tuple[int, bytes]]:
     """Yield each part of a message with its channel, until the server closes. Raises EngineError or OSError."""
     from wsproto import ConnectionType, WSConnection, events  # noqa: PLC0415 - most agents never need it
     from wsproto.utilities import ProtocolError  # noqa: PLC0415

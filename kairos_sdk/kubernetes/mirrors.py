@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from typing import Generic, TypeVar, cast
+from typing import cast
 
 from kairos_core.kubernetes.connections import current_pool
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
@@ -20,10 +20,8 @@ no staler than a poll every 11 s. Each check costs two packets."""
 UNUSED = 60.0
 """Seconds without a reader after which a watch ends, for example because the credentials were renewed."""
 
-T = TypeVar("T")
 
-
-def mirrored(
+def mirrored[T](
     access: str | Credentials,
     scope: Scope,
     keep: Callable[[Object], T | None],
@@ -50,7 +48,7 @@ def mirrored(
     return cast("_Mirror[T]", pool.watches[key]).read()
 
 
-class _Mirror(Generic[T]):
+class _Mirror[T]:
     """A watch that ends by itself when nobody reads it."""
 
     def __init__(

@@ -7,12 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from shlex import quote
-from typing import Any, TypeVar
+from typing import Any
 
 REQUEST_TIMEOUT = 3
 """Seconds that a pod waits for one response."""
 
-K = TypeVar("K")
 
 _WGET = f"timeout {REQUEST_TIMEOUT} wget -Y off -qO-"
 
@@ -53,7 +52,7 @@ def ingress_probe(address: str, host: str) -> str:
     return f"{request} 2>&1 | grep -qi -e '^served$' -e {quote(f'^ *location: https://{host}')}"
 
 
-def script_of(probes: Mapping[K, str]) -> str:
+def script_of[K](probes: Mapping[K, str]) -> str:
     """Return a script for BusyBox' `sh -c` that runs the probes.
 
     It does not wait for a probe that outlives its `timeout`, because AppArmor may deny the signal (containerd#12886).
@@ -63,7 +62,7 @@ def script_of(probes: Mapping[K, str]) -> str:
     return f"(exec 2>/dev/null\n{jobs}) | while read -t {REQUEST_TIMEOUT + 1} number; do echo $number; done"
 
 
-def read_results(probes: Mapping[K, str], output: str) -> dict[K, bool]:
+def read_results[K](probes: Mapping[K, str], output: str) -> dict[K, bool]:
     """Return whether each probe has passed, given the standard output of their script."""
     passed = set(output.split())
     return {key: str(number) in passed for number, key in enumerate(probes)}

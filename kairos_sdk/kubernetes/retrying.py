@@ -6,7 +6,6 @@ import time
 from asyncio import sleep
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TypeVar
 
 from kairos_core.errors import ApiServerUnavailableError
 from kairos_core.kubernetes.api_requests import SlowAnswerError
@@ -19,8 +18,6 @@ RETRY_TIME = 60.0
 PAUSE = 1.0
 """Seconds between two attempts."""
 
-T = TypeVar("T")
-
 
 class RetryingClient(KubernetesClient):
     """Repeats each request that only reads, for up to RETRY_TIME. A write has one attempt."""
@@ -30,7 +27,7 @@ class RetryingClient(KubernetesClient):
         return await retry_request(request, is_page="limit=" in path) if method == "GET" else await request()
 
 
-async def retry_request(request: Callable[[], Awaitable[T]], *, is_page: bool = False) -> T:
+async def retry_request[T](request: Callable[[], Awaitable[T]], *, is_page: bool = False) -> T:
     """Repeat a request during a short outage of the API server. Raises EngineError.
 
     A page of a list that arrives too slowly is not repeated, because the client then asks for a smaller one.

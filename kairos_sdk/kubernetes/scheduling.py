@@ -273,7 +273,7 @@ def _matches(rule: Object, value: str | None) -> bool:
     if operator in ("Gt", "Lt"):
         try:
             difference = int(value or "") - int(values[0])
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             return False
         return difference > 0 if operator == "Gt" else difference < 0
     if operator in ("In", "NotIn"):

@@ -5,14 +5,12 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from itertools import islice
-from typing import Generic, TypeVar
 
 from kairos_core.kubernetes.objects import Object
 from kairos_sdk.text import clean
 
 __all__ = ["Table"]
 
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -22,7 +20,7 @@ def key_of(item: Object) -> str:
     return f"{item['metadata'].get('namespace', '')}/{item['metadata']['name']}".removeprefix("/")
 
 
-class Table(Generic[T]):
+class Table[T]:
     """`objects` has what `keep` has returned for each object, by `key_of`. Readers must not change it.
 
     If `keep` raises, the object keeps its earlier value, and `problems` says why. `error` says why the whole table is
@@ -117,7 +115,7 @@ class Table(Generic[T]):
             reader(changes)
 
 
-class Listing(Generic[T]):
+class Listing[T]:
     """Collects the pages of a list. Its table changes only when the list is complete."""
 
     def __init__(self, table: Table[T]) -> None:

@@ -241,7 +241,7 @@ def decode_index(data: bytes, name: str, keys: IndexKey | Sequence[Identity]) ->
         return None
     try:
         index = _parse(json.loads(body), salt)
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         return None
     directory = f"{cluster_directory(index.cluster_uid)}/"
     if not all(each.startswith(directory) and is_valid_name(each) for each in index.files):

@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
 
 from kairos_sdk.retention import HOUR, RetentionSettings, first_of_each_period
 
-T = TypeVar("T")
 
-
-def retained(newest_first: Sequence[T], time_of: Callable[[T], float], retention: RetentionSettings) -> list[T]:
+def retained[T](newest_first: Sequence[T], time_of: Callable[[T], float], retention: RetentionSettings) -> list[T]:
     """Return the newest backup, and the last of each day, week and month, in the given order.
 
     `time_of` gives a Unix time. The caller decides the order, because after a wrong clock the newest backup need not

@@ -172,7 +172,7 @@ class Bucket:
             if is_unreachable(error) or is_interruption(error):
                 raise OutageError(f"{failure}: {reason}") from None
             raise OperationError(f"{failure}: {reason}") from None
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             raise OperationError(
                 f"{failure}: the endpoint does not answer as an S3 service does. "
                 "Check its address and port, and the bucket's name"

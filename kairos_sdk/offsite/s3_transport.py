@@ -171,6 +171,6 @@ def _private_context(ca: str) -> ssl.SSLContext:
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:
         context.load_verify_locations(cadata=ca.encode("ascii", "ignore").decode())
-    except (ssl.SSLError, ValueError):
+    except ssl.SSLError, ValueError:
         raise OperationError("the certificate of the private CA is damaged. Give its PEM file again") from None
     return context

@@ -173,7 +173,7 @@ class Store:
             raise OperationError(
                 f"{self.destination} has not answered for {STALL_TIMEOUT / 60:.0f} min. Check its server or disk"
             ) from None
-        except (OSError, EOFError):
+        except OSError, EOFError:
             raise OperationError(
                 f"the process that accesses {self.destination} has ended. Check that this machine has free memory"
             ) from None

@@ -14,7 +14,7 @@ import os
 import sys
 from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any, TypeVar
+from typing import IO, TYPE_CHECKING, Any
 
 from kairos_core.system.files import commit
 from kairos_sdk.errors import OperationError, OutageError, disk_errors
@@ -30,8 +30,6 @@ if TYPE_CHECKING:
 
 MAX_LISTED = 1_000_000
 """Names in one listing. With restic's files of 16 MB, that is 16 TB. It bounds the memory for an endless listing."""
-
-T = TypeVar("T")
 
 
 class _Source:
@@ -164,7 +162,7 @@ class Worker:
             return "missing"
         return "" if digest in ("", found.hexdigest()) else "damaged"
 
-    def _bounded(self, entries: Iterable[T]) -> Iterator[T]:
+    def _bounded[T](self, entries: Iterable[T]) -> Iterator[T]:
         for count, entry in enumerate(entries):
             if count == MAX_LISTED:
                 raise OperationError(f"{self._destination} has more than {MAX_LISTED} files. Use an empty prefix")

@@ -42,7 +42,7 @@ def check_net_admin(root: Path) -> Finding:
     try:
         fields = dict(line.partition(":")[::2] for line in (root / "proc/self/status").read_text().splitlines())
         capabilities = int(fields["CapEff"], 16)
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         capabilities = 0
     if capabilities >> _CAP_NET_ADMIN & 1:
         return Finding("CAP_NET_ADMIN", Severity.OK, "networks can be configured")

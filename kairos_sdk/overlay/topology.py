@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network, ip_address
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core.interfaces import PeerLink
 from kairos_core.model import Address, PeerId
@@ -28,7 +28,7 @@ from kairos_sdk.overlay.subnets import (
 )
 from kairos_sdk.overlay.ula import ula_address
 
-Ip: TypeAlias = IPv4Address | IPv6Address
+type Ip = IPv4Address | IPv6Address
 
 ROUTED_KEEPALIVE = 15
 """Seconds between keepalives (60 bytes each) to a peer behind a router. Some NATs and firewalls drop an idle mapping

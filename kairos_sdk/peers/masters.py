@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import TypeVar
 
 from kairos_core import JobHost, KairosError, PeerId
 from kairos_core.cluster.machine_names import safe_name
@@ -12,10 +11,8 @@ from kairos_sdk.errors import OperationError
 
 __all__ = ["ask_a_master"]
 
-T = TypeVar("T")
 
-
-async def ask_a_master(
+async def ask_a_master[T](
     host: JobHost,
     ask: Callable[[PeerId], Awaitable[T]],
     purpose: str,

@@ -14,7 +14,7 @@ import json
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core import Drop, JobHost, KairosError, PeerId, ProtocolError, Stream, TransportError
 from kairos_sdk.errors import OperationError, OutageError
@@ -22,7 +22,7 @@ from kairos_sdk.text import clean
 
 __all__ = ["Message", "ServiceClient", "answer", "number"]
 
-Message: TypeAlias = Mapping[str, Any]
+type Message = Mapping[str, Any]
 
 TIMEOUT = 30.0
 """Seconds that a peer may take to send or accept one message. A higher value lets a slow peer delay us longer."""

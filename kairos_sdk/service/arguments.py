@@ -6,13 +6,12 @@ import json
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from kairos_core.settings import SecretStr, Settings
 
 __all__ = ["encode_arguments", "with_arguments"]
 
-_S = TypeVar("_S", bound=Settings)
 _OF_SERVICES = ("enabled", "env", "args", "replace_env", "replace_args")
 
 
@@ -91,13 +90,13 @@ def encode_arguments(*blocks: Settings, also: tuple[str, ...] = ()) -> SecretStr
     return SecretStr(json.dumps(found, default=_plain))
 
 
-def with_arguments(block: _S, arguments: SecretStr) -> _S:
+def with_arguments[S: Settings](block: S, arguments: SecretStr) -> S:
     """Return a copy of a configuration block with the settings that `encode_arguments` has saved."""
     saved = json.loads(arguments.get_secret_value()).get(type(block).__name__, {})
     values = {name: tuple(each) if isinstance(each, list) else each for name, each in saved.items()}
     if "env" in saved:
         values["env"] = {name: SecretStr(text) for name, text in saved["env"].items()}
-    return cast("_S", replace(cast("Any", block), **{name: values[name] for name in values if hasattr(block, name)}))
+    return cast("S", replace(cast("Any", block), **{name: values[name] for name in values if hasattr(block, name)}))
 
 
 def _plain(value: object) -> object:

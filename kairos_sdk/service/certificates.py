@@ -43,7 +43,7 @@ def read_certificates(disk: Disk, names: Iterable[str]) -> list[Certificate]:
                 found.append(
                     Certificate(name=name, not_before=start, not_after=end, is_authority=name.endswith("ca.crt"))
                 )
-        except (ValueError, IndexError):
+        except ValueError, IndexError:
             raise EngineError(f"the certificate in {name} is damaged. Restore the file") from None
     return found
 

@@ -62,7 +62,7 @@ class SupervisedService(EngineService):
     async def exits(self) -> Exits:
         return await self._supervisor.exits(self.name)
 
-    async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str, None]:
+    async def log(self, lines: int, *, follow: bool = False) -> AsyncGenerator[str]:
         secrets = await asyncio.to_thread(self.secrets)
         argv = self._supervisor.log_command(self.name, lines, follow=follow)
         async with contextlib.aclosing(output_lines(argv)) as printed:
@@ -81,7 +81,7 @@ class SupervisedService(EngineService):
         return [*variables, *self._more_secrets()]
 
 
-async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str, None]:
+async def output_lines(argv: tuple[str, ...]) -> AsyncGenerator[str]:
     """Yield a command's output line by line, and kill it when the caller stops reading. Raises EngineError."""
     pipe = asyncio.subprocess.PIPE
     try:

@@ -77,7 +77,7 @@ class Disk:
             raise EngineError(f"the installation record {file} is readable only by root. Run as root.") from None
         except OSError as error:
             raise EngineError(f"cannot read {file}: {error.strerror}. Check the disk.") from None
-        except (TypeError, KeyError):
+        except TypeError, KeyError:
             raise EngineError(
                 f"the installation record {file} cannot be read. If a newer Kairos wrote it, install that version "
                 "again. Otherwise remove the record; Kairos then writes the installed files again."
@@ -202,7 +202,7 @@ class Disk:
         path = self.path(file.path)
         try:
             return path.stat().st_mode & 0o7777 == file.mode and path.read_text() == file.content
-        except (OSError, UnicodeDecodeError):
+        except OSError, UnicodeDecodeError:
             return False
 
     def _set_aside(self, name: str) -> None:

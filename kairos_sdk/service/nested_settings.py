@@ -61,7 +61,7 @@ class NestedSettings(ClusterSettings):
             if text and self.scope_of(name) not in (None, SettingScope.REGISTRATION):
                 try:
                     path, value = json.loads(text)
-                except (ValueError, TypeError):
+                except ValueError, TypeError:
                     raise EngineError(f"the cluster's value of {name} is damaged. Set it in kairos.yaml.") from None
                 if ".".join(path) == name and value != self._defaults.get(name):
                     self.inherited[tuple(path)] = value
@@ -69,7 +69,7 @@ class NestedSettings(ClusterSettings):
     def show(self, name: str, value: SecretStr) -> str | None:
         try:
             _, parsed = json.loads(value.get_secret_value())
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             return None
         return shown_value(name, parsed)
 

@@ -10,30 +10,27 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Generic, TypeVar
 
 from kairos_sdk.host.files import read_or_empty
-
-_T = TypeVar("_T")
 
 MAX_AGE = 300.0
 """Seconds after which the init system is asked anyway, in case it keeps its state in files that are unknown here."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Entry(Generic[_T]):
-    state: _T
+class _Entry[T]:
+    state: T
     is_unchanged: Callable[[], bool]
     expires_at: float
 
 
-class StateCache(Generic[_T]):
+class StateCache[T]:
     """The last known state of each service."""
 
     def __init__(self) -> None:
-        self._entries: dict[str, _Entry[_T]] = {}
+        self._entries: dict[str, _Entry[T]] = {}
 
-    def get(self, service: str) -> _T | None:
+    def get(self, service: str) -> T | None:
         """Return the state of a service, or None if the init system must be asked."""
         entry = self._entries.get(service)
         if entry is not None and time.monotonic() < entry.expires_at and entry.is_unchanged():
@@ -41,7 +38,7 @@ class StateCache(Generic[_T]):
         self._entries.pop(service, None)
         return None
 
-    def keep(self, service: str, state: _T, is_unchanged: Callable[[], bool]) -> None:
+    def keep(self, service: str, state: T, is_unchanged: Callable[[], bool]) -> None:
         """Remember the state of a service until `is_unchanged` returns False."""
         self._entries[service] = _Entry(state, is_unchanged, time.monotonic() + MAX_AGE)
 

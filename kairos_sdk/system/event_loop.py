@@ -7,7 +7,7 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, TypeVar
+from typing import Any
 
 if sys.platform == "win32":
     from kairos_sdk.system.windows_loop import WindowsLoop as _new_loop
@@ -19,10 +19,8 @@ MAX_THREADS = 64
 """The most threads of `asyncio.to_thread`; each starts only when all others are busy. Python's limit is 5 on one core,
 so a few writes to a slow disk would hold up every read and name lookup."""
 
-_T = TypeVar("_T")
 
-
-def run(main: Coroutine[Any, Any, _T]) -> _T:
+def run[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine, as `asyncio.run` does."""
     with asyncio.Runner(loop_factory=_new_loop) as runner:
         runner.get_loop().set_default_executor(ThreadPoolExecutor(MAX_THREADS, "asyncio"))

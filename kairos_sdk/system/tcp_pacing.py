@@ -80,7 +80,7 @@ class TcpPacer:
                 if min(least, round_trip) / 1e6 >= LAN_ROUND_TRIP:
                     self._pace(self._connection, round_trip / 1e6, (unacknowledged - arrived_early) * segment)
                     return bool(unacknowledged or unsent)
-            except (OSError, struct.error):  # the socket is closed, or the kernel too old
+            except OSError, struct.error:  # the socket is closed, or the kernel too old
                 pass
         self._connection = None
         return False

@@ -30,7 +30,8 @@ class WindowsLoop(asyncio.SelectorEventLoop):
 
     async def _make_subprocess_transport(self, *arguments: Any, **options: Any) -> _Child:
         connected = self.create_future()
-        child = _Child(self, *arguments, **options | {"waiter": connected})
+        options["waiter"] = connected
+        child = _Child(self, *arguments, **options)
         try:
             await connected
         except BaseException:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import TypeVar
 
 from kairos_core import KairosError
 from kairos_sdk.errors import is_outage
@@ -24,8 +23,6 @@ MIN_PAUSE = 1.0
 
 MAX_PAUSE = 10.0
 """Seconds between later attempts. A higher value notices the end of an outage later."""
-
-_T = TypeVar("_T")
 
 
 class StallTimer:
@@ -62,9 +59,9 @@ class StallTimer:
         return min(max(self.stalled_for / 4, MIN_PAUSE), MAX_PAUSE)
 
 
-async def retry_outages(
-    attempt: Callable[[], Awaitable[_T]], *, done: Callable[[], int] = lambda: 0, seconds: float = MAX_OUTAGE
-) -> _T:
+async def retry_outages[T](
+    attempt: Callable[[], Awaitable[T]], *, done: Callable[[], int] = lambda: 0, seconds: float = MAX_OUTAGE
+) -> T:
     """Return the result of `attempt`, and repeat it while it fails because of an outage.
 
     `done` returns the amount of work so far, such as the bytes that have arrived. Raises the last error after `seconds`

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 
 from kairos_deploy.builder.bytecode import PYTHON_VERSION
 from kairos_deploy.builder.runtime import CONTENTS
@@ -11,7 +12,9 @@ from rattler import BuildString, GenericVirtualPackage, PackageName, Version, so
 
 PLATFORMS = {"amd64": "linux-64", "arm64": "linux-aarch64"}
 SPECS = (f"python {PYTHON_VERSION}.*", "libstdcxx")
-EXCLUDED = ("icu <0",)  # some builds of SQLite need its 35 MB
+
+WITHOUT_ICU = ("icu <0",)
+"""Some builds of SQLite need its 35 MB. The newest without it may be older than Python asks for, but has its ABI."""
 
 
 async def main() -> None:
@@ -22,10 +25,13 @@ async def main() -> None:
     ]
     for arch, platform in PLATFORMS.items():
         specs = [*SPECS, f"sysroot_{platform} {GLIBC}.*"]
-        platforms = [platform, "noarch"]
-        records = await solve(["conda-forge"], specs, platforms=platforms, virtual_packages=host, constraints=EXCLUDED)
-        for record in sorted(records, key=lambda each: each.file_name):
-            if record.name.normalized.partition("_")[0] in CONTENTS:
+        find = partial(solve, ["conda-forge"], platforms=[platform, "noarch"], virtual_packages=host)
+        records = {each.name.normalized: each for each in await find(specs)}
+        for each in await find(["libsqlite"], constraints=WITHOUT_ICU):
+            if each.name.normalized == "libsqlite":
+                records["libsqlite"] = each
+        for record in sorted(records.values(), key=lambda each: each.file_name):
+            if record.name.normalized.removesuffix(f"_{platform}") in CONTENTS:
                 print(arch, record.sha256.hex(), f"{record.subdir}/{record.file_name}")
 
 

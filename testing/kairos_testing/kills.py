@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
-from typing import NoReturn, TypeAlias
+from typing import NoReturn
 
 from kairos_core.interfaces import LedgerStore, StoreBatch
 
@@ -35,7 +35,7 @@ AGONY = 0.01
 """The maximum extra delay in seconds before the kill. Keep it short compared with a few batches, or all writers are
 killed in the same batch."""
 
-Content: TypeAlias = dict[tuple[str, str], bytes]
+type Content = dict[tuple[str, str], bytes]
 
 
 def check_survives_kills(factory: str, directory: Path, kills: int = 200, seed: int | None = None) -> int:

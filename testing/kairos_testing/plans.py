@@ -7,7 +7,7 @@ file.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from kairos_core.errors import EngineError
 from kairos_core.model import Attachment, Join, Manifest, NodePlan, Role
@@ -98,9 +98,6 @@ class Launch(Protocol):
     def manifests(self) -> tuple[File, ...]: ...
 
 
-L = TypeVar("L", bound=Launch)
-
-
 def described(launch: Launch, *others: str) -> str:
     """Format an engine's command for starting Kubernetes as text, for comparison with an expected file.
 
@@ -113,7 +110,9 @@ def described(launch: Launch, *others: str) -> str:
     return "\n".join(f"    {line}" for line in lines)
 
 
-def table(cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], describe: Callable[[L], str]) -> str:
+def table[L: Launch](
+    cases: Mapping[str, Iterable[Any]], launch_of: Callable[..., L], describe: Callable[[L], str]
+) -> str:
     """Return a text that shows, for each test case, how the engine starts Kubernetes or why it refuses.
 
     `launch_of` is called with the arguments of each case.

@@ -169,6 +169,6 @@ def _prepare(address: str, port: int) -> bool:
         client.set_bucket_policy(bucket_name=KEEPING_BUCKET, policy=policy)
         client.put_object(bucket_name=BUCKET, object_name="probe", data=io.BytesIO(b"probe"), length=5)
         client.remove_object(bucket_name=BUCKET, object_name="probe")
-    except (MinioException, urllib3.exceptions.HTTPError):
+    except MinioException, urllib3.exceptions.HTTPError:
         return False
     return True

@@ -21,7 +21,7 @@ from kairos_testing.kubernetes import conda
 from kairos_testing.kubernetes.cache import cache_directory, cached
 from kairos_testing.lab import LabError, Machine, Output, Process
 
-PYTHON = "3.12"
+PYTHON = "3.15"
 USER = "Zoë Smith"
 TIMEOUT = 600.0
 

@@ -269,6 +269,6 @@ def _exchange(agent: ServedNode, data: bytes, *, tcp: bool = True) -> bytes:
                 received += chunk
                 if not tcp and b"\r\n\r\n" in received:
                     break
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             pass
         return received

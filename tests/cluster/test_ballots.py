@@ -26,7 +26,7 @@ def test_decoding_random_voter_state_raises_only_the_documented_errors(
 ) -> None:
     try:
         VoterRegister.decode(rank, value)
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return
     assert len(rank) >= 40
 

@@ -30,7 +30,7 @@ class Voter:
     incarnation: int = 0
     intent: str | None = None
 
-    def gossip_from(self, other: "Voter", random: Random) -> None:
+    def gossip_from(self, other: Voter, random: Random) -> None:
         for name in ("prepares", "registers", "proposals"):
             mine, theirs = getattr(self, name), getattr(other, name)
             for peer, message in theirs.items():

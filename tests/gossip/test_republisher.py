@@ -27,7 +27,7 @@ class Member:
         self.republisher = Republisher(self.ledger, self.identity.peer_id)
         self.tag = tag_of(self.identity.peer_id, NETWORK)
 
-    def republish(self, others: Iterable["Member"], now: float) -> int:
+    def republish(self, others: Iterable[Member], now: float) -> int:
         """Run a round, deliver its entries to the others, and return how many changed."""
         others = [other for other in others if other is not self]
         changes = self.republisher.plan([other.tag for other in others], now)

@@ -56,7 +56,7 @@ async def until_shown(text: str, machine: Machine, *command: str) -> str:
 async def journals_on_failure(lab: Lab) -> AsyncIterator[None]:
     try:
         yield
-    except (LabError, AssertionError):
+    except LabError, AssertionError:
         for machine in lab.machines:
             with suppress(LabError):  # it is switched off
                 print((await machine.run("journalctl", "--lines=60", "--unit=kairos*")).stdout)

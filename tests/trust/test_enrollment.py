@@ -30,7 +30,7 @@ class Side:
             self.keyring.switch(bundle[:32])
             self.protocol.offer(bundle)
 
-    def answer(self, data: bytes, source: "Side") -> bytes:
+    def answer(self, data: bytes, source: Side) -> bytes:
         self.protocol.receive(data, source.address, 0.0, 0.0)
         return b"".join(datagram for datagram, _ in self.protocol.datagrams_to_send())
 

@@ -54,15 +54,15 @@ class Machine:
     def signer(self) -> SecretVersionSigner:
         return SecretVersionSigner(OPERATOR, self.book, RANDOM.randbytes)
 
-    def rotate(self, *others: "Machine") -> list[Order]:
+    def rotate(self, *others: Machine) -> list[Order]:
         orders = self.signer.rotate([each.peer for each in (self, *others)])
         self.hear(orders)
         return orders
 
-    def read(self, author: "Machine", bucket: str, value: Any) -> None:
+    def read(self, author: Machine, bucket: str, value: Any) -> None:
         self.ledger.write(author.identity, draft(author.peer, bucket, str(author.peer), value), NOON)
 
-    def meet(self, *others: "Machine") -> None:
+    def meet(self, *others: Machine) -> None:
         for other in others:
             self.read(other, PEERS, {"name": other.name, PROOF: other.rotation.proof(other.peer)})
 

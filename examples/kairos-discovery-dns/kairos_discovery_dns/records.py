@@ -61,6 +61,6 @@ async def _resolve(resolver: Resolver, hosts: list[Address]) -> list[Address]:
 async def _records(resolver: Resolver, name: str, kind: str) -> list[Any]:
     try:
         answer = await resolver.resolve(name, kind)
-    except (NXDOMAIN, NoAnswer):
+    except NXDOMAIN, NoAnswer:
         return []
     return list(answer.rrset or ())[:MAX_RECORDS]

@@ -8,7 +8,7 @@ from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -37,7 +37,6 @@ CLOCK_TOLERANCE = 300
 DEFAULT_WAIT = 60.0
 """Seconds for which a command waits for the API server. The restart of an agent takes less."""
 
-_T = TypeVar("_T")
 _timeout_option = timeout_option(
     DEFAULT_WAIT, "How long to retry while the API server is unavailable.", parameter="wait"
 )
@@ -170,7 +169,7 @@ class RetryingAccounts:
         self._accounts = Accounts(kubeconfig)
         self._wait = wait
 
-    def run(self, operation: Callable[[Accounts], Coroutine[Any, Any, _T]], outcome: str) -> _T:
+    def run[T](self, operation: Callable[[Accounts], Coroutine[Any, Any, T]], outcome: str) -> T:
         """Return the result of an operation, which must be safe to repeat.
 
         Raises ControlError when the wait is over. Its message ends with `outcome`, which describes the user's access.

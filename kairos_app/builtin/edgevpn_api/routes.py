@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from datetime import UTC, datetime
 from itertools import chain
-from typing import Any, TypeVar
+from typing import Any
 
 from starlette.responses import Response
 from starlette.types import ASGIApp
@@ -34,8 +34,6 @@ from kairos_app.builtin.edgevpn_api.schema import (
 )
 from kairos_app.control.interface import Control, MachineStatus
 from kairos_core import Traffic
-
-_Counted = TypeVar("_Counted")
 
 _ARCHITECTURES = {
     "x86_64": "amd64",
@@ -217,7 +215,7 @@ def _bandwidths(carried: Mapping[str, Traffic], name: str | None) -> Response:
     return json_response({each: asdict(_bandwidth(traffic)) for each, traffic in carried.items()})
 
 
-def _counted(traffic: _Counted | None) -> _Counted:
+def _counted[Counted](traffic: Counted | None) -> Counted:
     if traffic is None:  # EdgeVPN also returns 404 without a bandwidth counter
         raise Refusal(404, "not_counted", "this node's transport does not count its traffic", "see /metrics")
     return traffic

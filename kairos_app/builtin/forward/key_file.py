@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -13,8 +13,6 @@ from kairos_app.cli.options import SecretFile
 from kairos_core.yaml.encoding import decode_text
 
 KEY_VARIABLE = "KAIROS_MEMBER_KEY_FILE"
-
-_F = TypeVar("_F", bound=Callable[..., Any])
 
 
 def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> bytes | None:
@@ -27,7 +25,7 @@ def _key(_context: click.Context, _parameter: click.Parameter, file: Path | None
     return bytes.fromhex(text)
 
 
-def key_option(envvar: str | None = None) -> Callable[[_F], _F]:
+def key_option[F: Callable[..., Any]](envvar: str | None = None) -> Callable[[F], F]:
     """Return the option `--key`, which gives the command the key's 32 bytes, or None."""
     return click.option(
         "--key",

@@ -45,7 +45,7 @@ class ServiceServer:
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT):
                 wanted = ServicePort.parse((await stream.receive())[:MAX_REQUEST].decode())
-        except (TimeoutError, ValueError):
+        except TimeoutError, ValueError:
             raise ProtocolError(Drop.MALFORMED, "the request for a Service") from None
         pods = Watch(
             "EndpointSlice",

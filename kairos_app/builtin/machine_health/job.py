@@ -172,7 +172,7 @@ async def _read(engine: Engine) -> Reading | None:
         if service is None:
             return None
         exits = await service.exits()
-    except (EngineError, OSError):  # the engine's status reports that
+    except EngineError, OSError:  # the engine's status reports that
         return None
     oom_kills = re.search(r"^oom_kill (\d+)$", read_or_empty(Path("/proc/vmstat")), re.MULTILINE)
     return Reading(service=service.name, exits=exits, oom_kills=int(oom_kills[1]) if oom_kills else 0)

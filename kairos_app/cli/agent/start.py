@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
@@ -18,10 +18,9 @@ if TYPE_CHECKING:
     from kairos_core.config import Config
     from kairos_core.registry.registry import PluginRegistry
 
-Documents: TypeAlias = Sequence[tuple[str, str]]
+type Documents = Sequence[tuple[str, str]]
 """Cloud-config files: name and text."""
 
-_Result = TypeVar("_Result")
 
 DEFAULT_RUN = Path("/run/kairos")
 _M_ARENA_MAX = -8
@@ -102,7 +101,7 @@ def read_config(documents: Callable[[], Documents], plugins: PluginRegistry, *, 
     return _in_child_process(read)
 
 
-def _in_child_process(read: Callable[[], _Result]) -> _Result:
+def _in_child_process[Result](read: Callable[[], Result]) -> Result:
     """Parse the configuration in a short-lived child process, so the agent does not keep the validator's 15 MB.
 
     Meanwhile this process imports the modules of a node.

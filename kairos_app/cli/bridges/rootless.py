@@ -67,5 +67,5 @@ def _may_configure_networks() -> bool:
     try:
         fields = dict(line.partition(":")[::2] for line in Path("/proc/self/status").read_text().splitlines())
         return bool(int(fields["CapEff"], 16) >> _CAP_NET_ADMIN & 1)
-    except (OSError, KeyError, ValueError):
+    except OSError, KeyError, ValueError:
         return False

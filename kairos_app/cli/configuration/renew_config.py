@@ -46,6 +46,8 @@ def config_for_rebuild(text: str, rebuilds: str, *, is_external: bool = False) -
         return text.replace(written, new)
     for scalar in yaml.scan(text):  # the token spans several lines
         if isinstance(scalar, yaml.ScalarToken) and compact(scalar.value) == written:
+            assert scalar.start_mark is not None
+            assert scalar.end_mark is not None
             return text.replace(text[scalar.start_mark.index : scalar.end_mark.index].rstrip(), new)
     raise ConfigError("cannot find the token in the cluster's file. Add --same-network, and replace the token by hand")
 

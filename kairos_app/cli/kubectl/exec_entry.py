@@ -83,7 +83,7 @@ def save_credential(cluster: Cluster, kubeconfig: str) -> dict[str, Any]:
     with of_the_engine():
         try:
             saved = _credential_of(parse(kubeconfig)["users"][0]["user"])
-        except (LookupError, TypeError, ValueError):
+        except LookupError, TypeError, ValueError:
             raise NotAKubeconfig("it has no valid client certificate") from None
     file = _file(cluster)
     try:

@@ -33,7 +33,7 @@ def find_removal(client: ApiClient, peer: str) -> Removal | None:
     """
     try:
         return dict(client.get("machines", peer, "removal"))
-    except (AgentError, NoAnswerError):
+    except AgentError, NoAnswerError:
         raise
     except ControlError:
         return None

@@ -98,7 +98,7 @@ def _unmet_requirements(plugins: set[str]) -> Iterator[tuple[str, str]]:
 def _own_documents() -> Documents:
     try:
         return with_applied(read_documents([Path(each) for each in installed_configs()])) if IS_LINUX else ()
-    except (KairosError, PermissionError):  # then they belong to another user's installation
+    except KairosError, PermissionError:  # then they belong to another user's installation
         return ()
 
 

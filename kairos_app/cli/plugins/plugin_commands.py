@@ -134,7 +134,7 @@ def undeclared_commands() -> dict[str, Provider]:
 
 @cache
 def _installed() -> EntryPoints:
-    return entry_points()  # type: ignore[return-value]  # before Python 3.12 a different class, with the same `select`
+    return entry_points()
 
 
 def _declared() -> EntryPoints:

@@ -94,7 +94,7 @@ def read_claims(entries: Iterable[Entry]) -> list[Claim]:
             address = IPv4Address(entry.key.partition("/")[0])
             guest = str(entry.content.get("guest", ""))
             claims.append(Claim(address, entry.author, entry.epoch, int(entry.content["renewals"]), guest))
-        except (ValueError, TypeError, KeyError, OverflowError, AttributeError):
+        except ValueError, TypeError, KeyError, OverflowError, AttributeError:
             continue
     return claims
 

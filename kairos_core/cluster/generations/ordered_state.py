@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_core.cluster.election.paxos import Continuation, Decision
 from kairos_core.cluster.generations import continuation
@@ -15,8 +15,6 @@ from kairos_core.cluster.view import OrderedState, Replacement, View
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId, Role
 from kairos_core.trust.signed_orders import GENERATION, LEAD, OPERATOR, REVOKE, ROLE, OrderBook
-
-_Value = TypeVar("_Value")
 
 
 class OrderedStateReader:
@@ -46,7 +44,7 @@ class OrderedStateReader:
             )
         return self._state
 
-    def _by_peer(self, kind: str, read: Callable[[Mapping[str, Any]], _Value]) -> dict[PeerId, _Value]:
+    def _by_peer[Value](self, kind: str, read: Callable[[Mapping[str, Any]], Value]) -> dict[PeerId, Value]:
         found = {}
         for subject, order in self._book.of(kind).items():
             with suppress(ValueError, KeyError):

@@ -7,15 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from kairos_core.cluster.view import View
 from kairos_core.ledger.buckets import VALUES, Policy, policy_of
 from kairos_core.ledger.entry import Entry
 from kairos_core.model import PeerId, Role
 from kairos_core.trust.signed_orders import REVOKE
-
-_Row = TypeVar("_Row")
 
 REMOVED = "removed"
 """The reason for hiding an offline machine that an administrator has removed; see `leave_requests`."""
@@ -85,5 +82,5 @@ class PeerFilter:
             farewells={place: row for place, row in view.farewells.items() if place[-1] not in hidden},
         )
 
-    def _rows(self, table: Mapping[PeerId, _Row]) -> Mapping[PeerId, _Row]:
+    def _rows[Row](self, table: Mapping[PeerId, Row]) -> Mapping[PeerId, Row]:
         return {peer: row for peer, row in table.items() if peer not in self.hidden}

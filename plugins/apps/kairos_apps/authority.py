@@ -108,7 +108,7 @@ def names_of(certificate: x509.Certificate) -> frozenset[str]:
     """Return the host names of a certificate. Browsers ignore its common name. Raises ValueError."""
     try:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+    except x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType:
         return frozenset()
     return frozenset(name.lower() for name in names.get_values_for_type(x509.DNSName))
 
@@ -129,7 +129,7 @@ def is_key_of(certificate: x509.Certificate, text: str) -> bool:
             return False
         key = serialization.load_pem_private_key(block[0].encode(), None, unsafe_skip_rsa_key_validation=True)
         return key.public_key() == certificate.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
+    except ValueError, TypeError, UnsupportedAlgorithm:
         return False
 
 

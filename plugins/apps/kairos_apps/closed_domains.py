@@ -56,7 +56,7 @@ async def _is_for_private_use(domain: str) -> bool:
     """Return True if a domain leads only to private addresses, such as those of the VPN."""
     try:
         addresses = await resolve(domain.replace("*", "any"))
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     return not any(map(is_public_address, addresses))
 

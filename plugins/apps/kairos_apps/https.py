@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 import click
 from cryptography import x509
@@ -33,8 +33,6 @@ WAIT = 30.0
 """Seconds that a command waits for a master."""
 
 _NOT_A_ROOT = "this is not a root certificate of Kairos. Expected: kairos https certificate"
-
-T = TypeVar("T")
 
 
 @click.group("https", cls=CommandGroup)
@@ -175,7 +173,7 @@ def _network_of_root(client: ApiClient, before: Mapping[str, str], operator: str
     return f"{status['network_hash']}/{status['network_id']}"
 
 
-def _wait_for(find: Callable[[], T], what: str, timeout: float) -> T:
+def _wait_for[T](find: Callable[[], T], what: str, timeout: float) -> T:
     progress = Progress(timeout)
     while not (found := find()):
         if progress.is_over:

@@ -34,7 +34,7 @@ class Issuer:
         self._authority: Authority | None = None
         try:
             key = authority.parse_key(b64decode(encoded_key.get_secret_value()).decode())
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             remedy = Command(f"kubectl delete secret -n kube-system kairos-ca && {ENABLE}")
             message = "no certificates are issued: the key of the cluster's CA is damaged"
             self.problems.append(Problem(message, remedy, code=NO_AUTHORITY))

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_apps.backends import Facts, NodeTrouble, Service, Slice, read_service, read_slice
 from kairos_apps.derived import Derived
@@ -48,8 +48,6 @@ MAX_JOBS = 512
 """Finished Jobs of one CronJob that are looked at. By default, Kubernetes keeps four."""
 
 _KNOWN_CONTROLLER = ("known controller",)
-
-T = TypeVar("T")
 
 
 def _service_terms(service: Service) -> Iterator[Hashable]:
@@ -241,10 +239,10 @@ class Observations:
     def _warnings_of(self, uid: str) -> list[WarningEvent]:
         return list(self._find(_WARNINGS, ("events", uid)).values())
 
-    def _table(self, query: Query[T]) -> Table[T]:
+    def _table[T](self, query: Query[T]) -> Table[T]:
         return self._tables[query]
 
-    def _find(self, query: Query[T], term: Hashable, limit: int = MAX_RELATED) -> dict[str, T]:
+    def _find[T](self, query: Query[T], term: Hashable, limit: int = MAX_RELATED) -> dict[str, T]:
         self._derived.uses(term)
         return self._table(query).find(term, limit)
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_apps.certificates import Certificate, Certificates, Signer, secrets_of_users
 from kairos_apps.changes import Action, Change, Target
@@ -29,8 +29,6 @@ MAX_ADDRESSES = 16
 
 MAX_PORTS = 128
 """Node ports that the entry lists."""
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -270,7 +268,7 @@ def _problems_of_host(state: HostState) -> Iterator[Problem]:
         yield state.https_problem._replace(code="application-certificate", subject=state.host)
 
 
-def _in_turns(items: Iterable[T], group_of: Callable[[T], str]) -> list[T]:
+def _in_turns[T](items: Iterable[T], group_of: Callable[[T], str]) -> list[T]:
     """Put the first item of each group first, then the second of each, so that a busy one delays no other."""
     counts: Counter[str] = Counter()
 

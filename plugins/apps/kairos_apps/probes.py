@@ -240,5 +240,5 @@ async def _read_status(reader: asyncio.StreamReader) -> int | None:
             return status_code(await reader.readexactly(_STATUS_LENGTH))
     except TimeoutError:
         return NO_ANSWER
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from contextlib import AsyncExitStack
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_apps.certificates import read_secret
 from kairos_apps.changes import Target
@@ -18,10 +18,8 @@ from kairos_sdk.kubernetes.cache import Cache, Query
 from kairos_sdk.kubernetes.client import Object
 from kairos_sdk.kubernetes.tables import Table
 
-T = TypeVar("T")
 
-
-def _only(target: Target, keep: Callable[[Object], T | None]) -> Query[T]:
+def _only[T](target: Target, keep: Callable[[Object], T | None]) -> Query[T]:
     return Query(target.kind, keep, namespace=target.namespace, fields=f"metadata.name={target.name}")
 
 
@@ -83,7 +81,7 @@ class Sources:
         self._changed = changed
         self._exits: dict[Query[Any], AsyncExitStack] = {}
 
-    def objects(self, query: Query[T]) -> Mapping[str, T]:
+    def objects[T](self, query: Query[T]) -> Mapping[str, T]:
         """Return a copy of the objects of a query; none if it is not watched."""
         return dict(self.tables[query].objects) if query in self.tables else {}
 

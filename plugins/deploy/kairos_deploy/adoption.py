@@ -70,7 +70,7 @@ class Adoption:
         try:
             await self._survey(existing)
             config = None if options.dry_run else await self._prepare(existing)
-        except (KairosError, click.Abort):
+        except KairosError, click.Abort:
             await self._discard(self._machines)
             raise
         if config is None:

@@ -59,7 +59,7 @@ class Survey:
                 nodes=frozenset(map(str, found.get("nodes", ()))),
                 has_upgrade_controller=found.get("has_upgrade_controller") is True,
             )
-        except (ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, OverflowError, RecursionError:
             raise DeployError("its description of k3s is invalid") from None
 
     @property

@@ -174,5 +174,5 @@ def describe_archive(path: Path) -> Archive:
     try:
         build = next(content for entry, content in entries(path) if entry.name == "kairos/BUILD" and entry.isfile())
         return Archive(path, sha256_of(path), build[:200].decode().strip())
-    except (OSError, StopIteration, tarfile.TarError):
+    except OSError, StopIteration, tarfile.TarError:
         raise DeployError(f"{path} is not a release archive of Kairos. Download or build it again.") from None

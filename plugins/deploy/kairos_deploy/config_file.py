@@ -141,7 +141,7 @@ class ConfigFile:
                 install["version"] = version
                 if load_verbatim(text) == expected:
                     return ConfigFile.parse(self.path, text)
-            except (yaml.YAMLError, AttributeError, ConfigError):
+            except yaml.YAMLError, AttributeError, ConfigError:
                 continue
         raise ConfigError(
             f"cannot add the k3s version to {self.path}. Set k3s.install.version to {version} in that file."

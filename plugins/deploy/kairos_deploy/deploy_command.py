@@ -159,7 +159,7 @@ def deploy(hosts: list[str], path: Path | None, **given: Any) -> None:
     options = Options(path=path or default_path(), choices=Choices(**given), release=release, **own)
     try:
         asyncio.run(_run(hosts, options, procedure))
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         raise DeployError("interrupted. Run the same command again to continue.") from None
 
 

@@ -48,7 +48,7 @@ class DeployedFiles:
             with suppress(OSError):
                 self._unrecorded_until = deployed_mark(config).stat().st_mtime
             self._is_copy = not self._unrecorded_until
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             pass
 
     def is_own(self, machine: str, text: str, age: float | None) -> bool:

@@ -10,7 +10,6 @@ import shutil
 import time
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
-from typing import TypeVar
 
 import click
 
@@ -25,8 +24,6 @@ SILENCE = 15.0
 """Seconds after which a step that keeps failing shows its error, although it may still succeed."""
 
 _THROUGH_BRIDGE = "kubectl reaches the cluster through `kairos bridge`"
-
-T = TypeVar("T")
 
 
 class _NameTakenError(DeployError):
@@ -125,7 +122,7 @@ async def _describe(bridge: Bridge, mode: str | None) -> str:
     return f"{_THROUGH_BRIDGE}, which {text}\nTo open the dashboard: {bridge.shell_command('dashboard')}"
 
 
-async def _retry(attempt: Callable[[], Awaitable[T]]) -> T:
+async def _retry[T](attempt: Callable[[], Awaitable[T]]) -> T:
     start = time.monotonic()
     is_silent = True
     while True:

@@ -101,7 +101,7 @@ class AgentStatus:
                 versions=tuple((str(each.get("name")), str(each.get("version"))) for each in members),
                 members=tuple((str(each.get("peer")), str(each.get("name"))) for each in members),
             )
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             return cls()
 
     @property
@@ -220,7 +220,7 @@ class Machine:
         text = Facts(await self.ssh.step("k3s_adoption", *call)).get("result")
         try:
             return json.loads(text or "null")
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise DeployError(f"the answer of {self.name} to the step {call[0]} is invalid") from None
 
     async def commit(self) -> None:

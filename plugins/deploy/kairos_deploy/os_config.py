@@ -55,7 +55,7 @@ def os_cloud_config(config: ConfigFile, bundle: str, choices: Choices, *, join: 
         if join:
             document["p2p"]["minimum_nodes"] = NEVER_START
         warnings = list(_warnings(document, config))
-    except (yaml.YAMLError, AttributeError, TypeError, KeyError):
+    except yaml.YAMLError, AttributeError, TypeError, KeyError:
         raise ConfigError(
             f"the Kairos OS cannot read {config.path}. It must be valid YAML, in which p2p and install are mappings, "
             "users and bundles are lists of mappings, and a user's groups are a list."

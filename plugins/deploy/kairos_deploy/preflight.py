@@ -150,7 +150,7 @@ async def _ask_for_password(machine: Machine) -> None:
         try:
             with interruptible():  # getpass discards earlier input, so it must print everything that invites input
                 password = getpass(f"{refusal}sudo password on {machine.name}: ")
-        except (KeyboardInterrupt, EOFError):
+        except KeyboardInterrupt, EOFError:
             raise click.Abort from None
         try:
             return await machine.ssh.check_sudo(password)
@@ -166,7 +166,7 @@ def parse_problems(text: str) -> list[Finding]:
     """Return the problems and the PREDICTIVE_NOTES in the output of `kairos doctor --json`; none if it is invalid."""
     try:
         return [_problem(each) for each in json.loads(text) if _is_problem(each)]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return []
 
 

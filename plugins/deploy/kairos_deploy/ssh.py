@@ -126,7 +126,7 @@ class Connection:
                             self._shell = master
                         return
                 raise _login_error(shlex.join(self._target), Output(await master.wait(), "", await errors))
-        except (TimeoutError, ValueError):  # ValueError: an endless line, or no user id
+        except TimeoutError, ValueError:  # ValueError: an endless line, or no user id
             raise DeployError(
                 f"the SSH login did not start a shell. Check that this works: {self.shell_command('id')}"
             ) from None

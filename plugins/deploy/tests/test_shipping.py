@@ -152,7 +152,7 @@ def test_the_build_changes_only_with_the_plugins_files(laptop: Laptop) -> None:
 
 
 def test_the_markers_and_extras_of_libraries_are_those_of_the_machines(laptop: Laptop) -> None:
-    laptop.install_plugin("Acme.Net[all]", "absent; implementation_version >= '3.12'")
+    laptop.install_plugin("Acme.Net[all]", "absent; implementation_version >= '3.16'")
     laptop.install(
         "acme_net",
         {},
@@ -198,7 +198,7 @@ def test_changed_files_go_as_they_are_and_an_added_module_is_refused(laptop: Lap
 @pytest.mark.parametrize(
     ("need", "reason"),
     [
-        ("web\nRequires-Python: >=3.12", "acme-net 1 needs Python >=3.12"),
+        ("web\nRequires-Python: >=3.16", "acme-net 1 needs Python >=3.16"),
         ("acme-net>=2", "needs acme-net>=2, and the machines get 1"),
     ],
 )
@@ -249,7 +249,7 @@ def test_a_private_library_never_comes_from_the_public_index(
     private = simple_index(laptop.index, "acme-fast")
     laptop.index = tmp_path / "public"
     laptop.index.mkdir()
-    for tag in (HERE, "cp311-cp311-manylinux_2_28_aarch64"):  # pip prefers the second to ARM
+    for tag in (HERE, "cp315-cp315-manylinux_2_28_aarch64"):  # pip prefers the second to ARM
         laptop.publish("acme_fast", {"fast.so": "an attacker's"}, tag=tag)
     monkeypatch.delenv("PIP_NO_INDEX")
     monkeypatch.delenv("PIP_FIND_LINKS")
@@ -365,7 +365,7 @@ def test_an_editable_library_brings_the_files_of_its_wheel(laptop: Laptop, tmp_p
         (["kairos-fleet"], {}, "needs kairos-fleet, which the machines do not get"),
         (["absent @ https://user:secret@example.org/a.whl"], {}, "needs absent on the machines"),
         (["web>=1.*"], {}, "suffix can only be used"),
-        (["web\nRequires-Python: >=3.13"], {}, "needs Python >=3.13"),
+        (["web\nRequires-Python: >=3.16"], {}, "needs Python >=3.16"),
         ([], {"code": "import absent"}, "No module named 'absent'"),
         ([], {"files": {"web.py": "other"}}, "would replace web.py"),
     ],

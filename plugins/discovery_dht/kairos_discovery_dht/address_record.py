@@ -249,7 +249,7 @@ class AddressList:
         try:
             self._public_key.verify(signature, signed_text(version, value))
             return self._cipher.decrypt(value[:NONCE], value[NONCE:], None)
-        except (InvalidSignature, InvalidTag):
+        except InvalidSignature, InvalidTag:
             return None
 
 

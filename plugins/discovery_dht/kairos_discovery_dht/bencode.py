@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import re
 from itertools import pairwise
-from typing import TypeAlias
 
-Value: TypeAlias = "bytes | int | list[Value] | dict[bytes, Value]"
+type Value = "bytes | int | list[Value] | dict[bytes, Value]"
 
 MAX_DEPTH = 8
 """Maximum nesting of lists and dictionaries; KRPC needs three. Prevents a stack overflow on malicious input."""

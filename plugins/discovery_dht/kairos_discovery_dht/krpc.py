@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
-from typing import TypeAlias
 
 from kairos_core import Address, ProtocolError
 from kairos_discovery_dht.bencode import Value, decode, encode
@@ -83,7 +82,7 @@ class Failure:
     code: int
 
 
-Message: TypeAlias = Query | Reply | Failure
+type Message = Query | Reply | Failure
 
 
 def encode_query(transaction: bytes, me: bytes, method: bytes, arguments: Mapping[bytes, Value]) -> bytes:

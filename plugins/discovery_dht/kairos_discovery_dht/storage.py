@@ -219,6 +219,6 @@ def _target(value: Value | None) -> bytes:
 def _is_signed(key: bytes, version: int, signature: bytes, value: Value) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(key).verify(signature, signed_text(version, value))
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True

@@ -36,7 +36,7 @@ class Machine:
     def _nft(self, rules: str) -> None:
         run("ip", "netns", "exec", self.name, "nft", rules)
 
-    def start(self, main: Callable[[], Coroutine[Any, Any, Any]]) -> "Future[Any]":
+    def start(self, main: Callable[[], Coroutine[Any, Any, Any]]) -> Future[Any]:
         """Run a coroutine in a new thread inside this namespace."""
         result: Future[Any] = Future()
 

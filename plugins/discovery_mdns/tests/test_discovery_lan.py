@@ -24,7 +24,7 @@ pytestmark = pytest.mark.system
 Main = Callable[[], Coroutine[Any, Any, Any]]
 
 
-async def finish(task: "asyncio.Task[None]") -> None:
+async def finish(task: asyncio.Task[None]) -> None:
     task.cancel()
     with suppress(asyncio.CancelledError):
         await task

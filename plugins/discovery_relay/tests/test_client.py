@@ -239,7 +239,7 @@ async def test_invalid_frames_from_a_relay_are_dropped_and_counted(said, drop, m
             await reader.readexactly(HELLO_SIZE)
             writer.write(encode_frame(Frame(Kind.HERE, HERE)) + said)
             await reader.read()
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             pass
         finally:
             writer.close()

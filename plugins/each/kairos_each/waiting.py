@@ -5,20 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from kairos_app.cli.progress import Reminder
 from kairos_sdk.system.event_loop import on_signals, run
 
-_T = TypeVar("_T")
 
-
-def run_until_signal(work: Coroutine[Any, Any, _T]) -> _T:
+def run_until_signal[T](work: Coroutine[Any, Any, T]) -> T:
     """Return the result of `work`. Ctrl-C, `kill` and a closed terminal cancel it, and then raise click.Abort."""
 
-    async def main() -> _T:
+    async def main() -> T:
         task = asyncio.create_task(work)
         on_signals(task.cancel, "SIGINT", "SIGTERM", "SIGHUP")
         return await task

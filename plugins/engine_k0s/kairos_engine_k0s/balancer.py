@@ -43,7 +43,7 @@ async def would_start_balancer(disk: Disk, program: str, launch: Launch) -> bool
         credentials = await asyncio.to_thread(read_kubeconfig, kubeconfig_in_use(disk, launch))
         _, text = await ask_server(credentials, f"/api/v1/namespaces/kube-system/configmaps/{name}", "application/json")
         return _has_balancer(json.loads(text))
-    except (OSError, ValueError):  # the next status asks again
+    except OSError, ValueError:  # the next status asks again
         return False
 
 

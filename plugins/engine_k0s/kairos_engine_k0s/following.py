@@ -40,7 +40,7 @@ def kubeconfig_for(disk: Disk, data_directory: str, host: str) -> File | None:
         return None
     try:
         return File(name, with_server(text, host))
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         raise EngineError(f"{name} is damaged. Delete the file so that this node can join again.") from None
 
 

@@ -82,7 +82,7 @@ def saved_tokens(disk: Disk, launch: Launch) -> dict[str, str]:
     try:
         tokens: dict[str, str] = json.loads(disk.read(TOKENS) or "{}")
         authorities = {authority_of(token).strip() for token in tokens.values()}
-    except (ValueError, TypeError, AttributeError, EngineError):
+    except ValueError, TypeError, AttributeError, EngineError:
         return {}
     return tokens if "worker" in tokens and (not authority or authorities == {authority.strip()}) else {}
 

@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import TypeVar
 
 from kairos_core import (
     EngineError,
@@ -38,8 +37,6 @@ from kairos_sdk.engine.hardware_flags import HardwareFlags
 from kairos_sdk.engine.memory_reserve import MemoryReserve
 from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk
-
-_Block = TypeVar("_Block", bound=ServiceSettings)
 
 
 class LaunchBuilder:
@@ -87,7 +84,9 @@ class LaunchBuilder:
         """Record that this machine has run with the flags of the plan's role. Raises EngineError."""
         self._hardware.note(service_of(plan), parse_arguments(block_of(plan, self.controller, self.worker).args))
 
-    def _with_hardware_flags(self, section: _Block, other_service: str, other: ServiceSettings) -> _Block:
+    def _with_hardware_flags[Block: ServiceSettings](
+        self, section: Block, other_service: str, other: ServiceSettings
+    ) -> Block:
         """Add the flags for its hardware that this machine would lose with a change of its role."""
         own = parse_arguments(section.in_force.args)
         kept = self._hardware.kept(other_service, parse_arguments(other.in_force.args), own)

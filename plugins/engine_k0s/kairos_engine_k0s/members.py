@@ -40,7 +40,7 @@ async def members(program: str, data_directory: str) -> tuple[Member, ...]:
     try:
         found = json.loads(output)["members"].items()
         return tuple(Member(name, urlsplit(url).hostname or "") for name, url in found)
-    except (ValueError, KeyError, TypeError, AttributeError):
+    except ValueError, KeyError, TypeError, AttributeError:
         raise EngineError("cannot list the members of etcd: unexpected output from 'k0s etcd member-list'.") from None
 
 

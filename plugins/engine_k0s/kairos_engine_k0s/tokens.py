@@ -49,7 +49,7 @@ def announces_balancer(joined: SecretStr) -> bool:
     """Return True if a join token says that the cluster has node-local load balancing."""
     try:
         return json.loads(joined.get_secret_value())["balancer"] is True
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return False
 
 
@@ -57,7 +57,7 @@ def routed_ranges_in(joined: SecretStr) -> tuple[str, ...] | None:
     """Return the pod CIDRs in a join token, one per IP version. Return None if it has none."""
     try:
         return parse_ranges(json.loads(joined.get_secret_value())["pods"][:2])
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         return None
 
 
@@ -68,7 +68,7 @@ def token_for(role: str, joined: SecretStr) -> str:
         return text
     try:
         return str(json.loads(text)[role])
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         raise EngineError(_DAMAGED.format(f"it has no part for a {role}")) from None
 
 
@@ -105,7 +105,7 @@ def authority_in(kubeconfig: str) -> str:
     try:
         document: Any = load_yaml(kubeconfig)
         return base64.b64decode(document["clusters"][0]["cluster"]["certificate-authority-data"]).decode()
-    except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError):
+    except ValueError, KeyError, IndexError, TypeError, yaml.YAMLError:
         return ""
 
 
@@ -114,7 +114,7 @@ def id_of(token: str) -> str:
     try:
         document: Any = load_yaml(_kubeconfig(token))
         token_id, _ = str(document["users"][0]["user"]["token"]).split(".", 1)
-    except (ValueError, KeyError, IndexError, TypeError, yaml.YAMLError):
+    except ValueError, KeyError, IndexError, TypeError, yaml.YAMLError:
         raise EngineError(_DAMAGED.format("it holds no bootstrap token")) from None
     return token_id
 

@@ -70,7 +70,7 @@ def _mapping(file: Path) -> Mapping[str, Any]:
         document = as_go_reads(load_verbatim(decode_text(file.read_bytes()))) or {}
     except OSError:
         return {}
-    except (yaml.YAMLError, ConfigError):
+    except yaml.YAMLError, ConfigError:
         raise EngineError(f"{file} is not valid YAML, so k3s would not start. Fix or remove it.") from None
     if not isinstance(document, dict):
         raise EngineError(f"{file} is not a YAML mapping, so k3s would not start. Fix or remove it.")

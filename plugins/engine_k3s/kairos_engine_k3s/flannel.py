@@ -126,7 +126,7 @@ def _backend(text: str) -> str | None:
     try:
         document = json.loads(text)
         return str(document["Backend"]["Type"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

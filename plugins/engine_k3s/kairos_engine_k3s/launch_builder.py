@@ -6,7 +6,6 @@ import json
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from kairos_core import (
     EngineError,
@@ -31,8 +30,6 @@ from kairos_sdk.engine.memory_reserve import MemoryReserve
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.environment import node_networks
 from kairos_sdk.service.installed_files import Disk
-
-_Block = TypeVar("_Block", bound=ServiceSettings)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +81,7 @@ class LaunchBuilder:
         return tuple(map(str, self.hardware.kept(service, flags_of(other.in_force), own)))
 
 
-def _with_flags(section: _Block, flags: Sequence[str]) -> _Block:
+def _with_flags[Block: ServiceSettings](section: Block, flags: Sequence[str]) -> Block:
     """Return the section `k3s` or `k3s-agent` as if the user had added the flags to `args`."""
     if not flags:
         return section
@@ -96,5 +93,5 @@ def saved_arguments(disk: Disk) -> list[str]:
     """Return the arguments of the installed k3s server, or none if they are unreadable (as without root)."""
     try:
         return [str(text) for text in json.loads(disk.read(ARGUMENTS) or "[]")]
-    except (EngineError, ValueError):
+    except EngineError, ValueError:
         return []

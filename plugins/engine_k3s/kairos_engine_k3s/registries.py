@@ -77,9 +77,9 @@ def _read(file: Path) -> dict[str, Any]:
     """Read the user's file. A password such as 007 keeps its spelling."""
     try:
         document = load_verbatim(decode_text(file.read_bytes()))
-    except (FileNotFoundError, PermissionError):  # `kairos plan` needs no root
+    except FileNotFoundError, PermissionError:  # `kairos plan` needs no root
         document = None
-    except (OSError, yaml.YAMLError, ConfigError):
+    except OSError, yaml.YAMLError, ConfigError:
         raise EngineError(f"{file} is unreadable or not valid YAML. Fix or remove it.") from None
     if not isinstance(document, dict | None):
         raise EngineError(f"{file} is not a YAML mapping. Fix or remove it.")

@@ -8,11 +8,10 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Iterator, Sequence
-from typing import TypeAlias
 
 from kairos_engine_k3s.registry_settings import Access, Auth, Mirror, Registries, Tls
 
-Mistake: TypeAlias = tuple[tuple[str | int, ...], str]
+type Mistake = tuple[tuple[str | int, ...], str]
 """The keys that lead to a value, and the words that follow its name in a warning."""
 
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::\d{1,5})?"

@@ -191,7 +191,7 @@ def _collect(files: SnapshotFiles, scratch: Path, found: Iterable[Path]) -> None
         try:
             with zipfile.ZipFile(saved) as archive:
                 saved = Path(archive.extract(archive.infolist()[0], scratch))
-        except (zipfile.BadZipFile, IndexError):
+        except zipfile.BadZipFile, IndexError:
             raise ValueError("k3s wrote a damaged archive") from None
     files.add_etcd_snapshot(saved)
     delete_tree(scratch)

@@ -50,7 +50,7 @@ class Bootstrap:
         text = self._disk.read(_RECORD)
         try:
             return None if text is None else Membership.decode(text)
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise EngineError(
                 f"{_RECORD} cannot be read. Restore it, or erase Kubernetes on this machine: kairos leave --force"
             ) from None

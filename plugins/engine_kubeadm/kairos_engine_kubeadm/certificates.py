@@ -88,7 +88,7 @@ class KubeletCredentials:
     def _bootstrap_kubeconfig(self, token: str) -> File:
         try:
             server = load_yaml(self._disk.read(paths.KUBELET_KUBECONFIG) or "")["clusters"][0]["cluster"]["server"]
-        except (yaml.YAMLError, LookupError, TypeError):
+        except yaml.YAMLError, LookupError, TypeError:
             raise EngineError(f"{paths.KUBELET_KUBECONFIG} is damaged. Restore the file.") from None
         name = "bootstrap"
         config = {

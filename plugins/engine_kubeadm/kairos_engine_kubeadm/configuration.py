@@ -61,11 +61,12 @@ def join_config(plan: NodePlan, settings: KubeadmSettings, secrets: JoinSecrets)
         # token, which only masters know.
         discovery["unsafeSkipCAVerification"] = True
     join = _node(plan, settings, "JoinConfiguration") | {"discovery": {"bootstrapToken": discovery}}
-    join["timeouts"] = {"discovery": "30s"}  # the next attempt may use another master
+    timeouts: dict[str, Any] = {"discovery": "30s"}  # the next attempt may use another master
+    join["timeouts"] = timeouts
     if plan.role.is_master:
         join["controlPlane"] = _control_plane(plan, secrets)
         # In this time the new etcd member must start and copy the data. kubeadm's two minutes fail on a busy machine.
-        join["timeouts"]["etcdAPICall"] = "5m"
+        timeouts["etcdAPICall"] = "5m"
     return format_manifest([join])
 
 

@@ -61,7 +61,7 @@ class KubeletConfig:
         try:
             recorded = map(tuple, json.loads(self._disk.read(paths.KUBELET_KEYS) or "[]"))
             return [path for path in recorded if path not in self._wanted]
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise EngineError(f"{paths.KUBELET_KEYS} is damaged. Remove it.") from None
 
     def converge(self) -> None:

@@ -49,7 +49,7 @@ def parse_node(node: Mapping[str, Any]) -> PodSubnet | None:
     """Return a Node object's pod subnet, or None if it has none yet. The node's reported address is untrusted."""
     try:
         network = IPv4Network(node["spec"]["podCIDR"])
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return None
     for each in node.get("status", {}).get("addresses", ()):
         if each.get("type") == "InternalIP":

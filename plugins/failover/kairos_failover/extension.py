@@ -17,7 +17,7 @@ class FailoverExtension(Extension):
     def check_cluster(self, api: str | None, machine: str) -> Sequence[Finding]:
         try:
             rows = json.loads(ApiClient(api).text("loss-risks", query={"machine": machine}))
-        except (ControlError, ValueError):  # the agent lacks the plugin, or has a problem that the doctor reports
+        except ControlError, ValueError:  # the agent lacks the plugin, or has a problem that the doctor reports
             return ()
         return list(map(_finding_of, rows))
 

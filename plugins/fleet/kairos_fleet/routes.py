@@ -154,7 +154,7 @@ async def _usage(call: Call) -> Response:
 async def _open_remote(call: Call) -> Response:
     try:
         peer = PeerId.parse(read_body(call)["peer"])
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         raise Refusal(400, "bad_body", "expected a JSON object with: peer (a peer ID)") from None
     return json_response(await (await fleet_of(call.control)).remote.open(peer))
 
@@ -217,7 +217,7 @@ async def _plan_drain(call: Call) -> Response:
     try:
         name = f"drain plan {body['operation']}"
         peers = [PeerId.parse(each) for each in body["peers"]]
-    except (KeyError, TypeError, ValueError, AttributeError):
+    except KeyError, TypeError, ValueError, AttributeError:
         raise Refusal(400, "bad_body", "expected a JSON object with: operation (str), peers (list of IDs)") from None
     return json_response(await fleet.poll(name, lambda: fleet.drain_losses.describe(peers)))
 

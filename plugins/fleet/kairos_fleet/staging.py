@@ -44,7 +44,7 @@ class Staging:
             try:
                 snapshot = Snapshot.from_json(json.loads((directory / _DESCRIPTION).read_bytes()))
                 self.staged[directory.name] = directory / "data", snapshot
-            except (FileNotFoundError, NotADirectoryError, ValueError, EngineError):
+            except FileNotFoundError, NotADirectoryError, ValueError, EngineError:
                 delete_tree(directory, ignore_errors=True)
 
     def directory(self, origin: str) -> Path:

@@ -10,7 +10,7 @@ from abc import abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kairos_app.install.this_agent import restart_agent
 from kairos_app.install.trial import Trial, TrialStep
@@ -48,10 +48,8 @@ VALIDATION_TIMEOUT = 120.0
 
 _NOT_READY = "Kubernetes is not ready: "
 
-_T = TypeVar("_T")
 
-
-async def on_disk(work: Callable[..., _T], *arguments: Any) -> _T:
+async def on_disk[T](work: Callable[..., T], *arguments: Any) -> T:
     """Run a blocking function that changes files, in a separate thread, to its end. Raises KairosError."""
     with disk_errors("write the change to the disk"):
         return await finish_in_thread(work, *arguments)

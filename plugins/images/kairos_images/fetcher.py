@@ -146,7 +146,7 @@ class Fetcher:
     async def _take(self, blob: Blob, sources: Sequence[PeerId]) -> bool:
         try:
             await self.blobs.fetch(blob, sources)
-        except (LocalError, OutageError):
+        except LocalError, OutageError:
             raise
         except OperationError:
             self.store.require_room(blob)

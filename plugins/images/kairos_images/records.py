@@ -188,7 +188,7 @@ def _read_revision(item: Object) -> Record | None:
     """The API server does not validate its data, so an odd one must not count as missing information."""
     try:
         return read_record("ControllerRevision", item)
-    except (TypeError, AttributeError, LookupError):
+    except TypeError, AttributeError, LookupError:
         return None
 
 

@@ -49,7 +49,7 @@ async def _upload(call: Call) -> Response:
     try:
         blob = Blob(call.parameters["sha256"], int(call.parameters["size"]))
         offset = int(call.parameters["offset"])
-    except (ProtocolError, ValueError):
+    except ProtocolError, ValueError:
         raise Refusal(400, "bad_request", "expected a SHA-256, a size and an offset") from None
     blobs = images_job(call.control.job(NAME)).library().fetcher.blobs
     return json_response({"offset": await blobs.upload(blob, offset, call.body)})

@@ -40,7 +40,7 @@ class Resolver:
             reply.set_rcode(await self._resolve(query, reply))
             size = min(max(query.payload, 512), MAX_DATAGRAM) if is_datagram else 65535
             return reply.to_wire(max_size=size, prefer_truncation=True)
-        except (DNSException, ValueError):
+        except DNSException, ValueError:
             return None
 
     async def _resolve(self, query: message.Message, reply: message.Message) -> rcode.Rcode:

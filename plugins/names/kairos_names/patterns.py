@@ -82,7 +82,7 @@ def _compile(text: str) -> re.Pattern[bytes] | str:
     try:
         with warnings.catch_warnings(action="error"):  # Python misreads Go's [[:alpha:]] with only a warning
             return re.compile(text.encode(), re.IGNORECASE)  # as bytes: a wide range of Unicode compiles slowly
-    except (re.error, Warning, ValueError, OverflowError):
+    except re.error, Warning, ValueError, OverflowError:
         return "is not a valid Python regular expression"
 
 

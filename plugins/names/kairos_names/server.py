@@ -10,11 +10,11 @@ import os
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import ExitStack, asynccontextmanager, suppress
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core import Address, NetworkError
 
-Answer: TypeAlias = Callable[[bytes, bool], Awaitable[bytes | None]]
+type Answer = Callable[[bytes, bool], Awaitable[bytes | None]]
 """A query handler. It receives the query and True for UDP, and returns the answer or None."""
 
 MAX_QUERY = 1232
@@ -99,7 +99,7 @@ class DnsServer:
                         return
                     writer.write(len(answer).to_bytes(2) + answer)
                     await writer.drain()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return
         finally:
             writer.transport.abort()

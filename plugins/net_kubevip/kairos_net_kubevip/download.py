@@ -74,7 +74,7 @@ def _checked(url: str, data: bytes, digest: str) -> str:
     try:
         text = data.decode()
         documents = [one for one in load_yaml_documents(text) if one is not None]
-    except (UnicodeDecodeError, yaml.YAMLError, ValueError, RecursionError):
+    except UnicodeDecodeError, yaml.YAMLError, ValueError, RecursionError:
         raise NetworkError(f"the file at {url} is not YAML. {_ADVICE}") from None
     if not documents or not all(isinstance(one, dict) and "kind" in one for one in documents):
         raise NetworkError(f"the file at {url} is not a Kubernetes manifest: it has no kind. {_ADVICE}")

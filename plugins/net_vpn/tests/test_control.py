@@ -270,10 +270,10 @@ def speak(plane: Plane, who: str, sent: bytes) -> None:
             plane.agent.close()
         elif speakers.get(who) is not None and speakers[who].fileno() >= 0:
             speakers[who].sendall(sent)
-    except (BrokenPipeError, ConnectionResetError):
+    except BrokenPipeError, ConnectionResetError:
         pass
     for message in plane.turn():
-        assert isinstance(message, Message.__args__)  # type: ignore[attr-defined]
+        assert isinstance(message, Message.__value__)
 
 
 @given(st.lists(st.binary(max_size=30), max_size=20))

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from ipaddress import IPv4Address, IPv6Network
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from kairos_core import Finding, KairosError, NetworkHost, Prefix, VpnSettings
 from kairos_core.host.fingerprint import boot_id
@@ -32,7 +32,6 @@ from kairos_sdk.overlay.topology import Ip, RosterView, RoutePolicy
 if TYPE_CHECKING:
     from kairos_net_wireguard.interface import Interface
 
-T = TypeVar("T")
 
 PEERS_TOPIC = "peers"
 """The ledger topic in which each node publishes its name."""
@@ -117,7 +116,7 @@ class AttachedNode:
                 # reuses `last_port` if it is free.
                 self._host.publish(VPN_TOPIC, {"key": self._key, "last_port": self._state.port})
 
-    async def _in_thread(self, work: Callable[[], T]) -> T:
+    async def _in_thread[T](self, work: Callable[[], T]) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._thread, work)
 
     async def _follow(self) -> None:

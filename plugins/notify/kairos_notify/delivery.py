@@ -45,7 +45,7 @@ async def perform(request: Request, *, wants_body: bool = False) -> Answer:
         result = json.loads(output)
     except TimeoutError:
         return Answer(reason="it did not answer in time")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Answer(reason="the process that sends could not run")
     if "reason" in result:
         return Answer(reason=result["reason"])

@@ -53,7 +53,7 @@ def _retry_after(headers: Mapping[str, str]) -> float:
         if value.isdecimal():
             return float(value[:9])
         return max((parsedate_to_datetime(value) - parsedate_to_datetime(headers["Date"])).total_seconds(), 0.0)
-    except (ValueError, KeyError, OverflowError):
+    except ValueError, KeyError, OverflowError:
         return 0.0
 
 

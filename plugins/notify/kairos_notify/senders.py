@@ -82,7 +82,7 @@ async def ask(host: JobHost, peer: PeerId, request: Mapping[str, object]) -> Map
     try:
         async with asyncio.timeout(ASK_TIME):
             return await ServiceClient(host, NAME).ask(peer, request)
-    except (KairosError, TimeoutError):
+    except KairosError, TimeoutError:
         return None
 
 

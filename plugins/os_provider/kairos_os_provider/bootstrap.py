@@ -111,7 +111,7 @@ def _blocks(config: str) -> dict[str, dict[str, Any]]:
     """Return the cloud-config sections that decide whether Kairos runs. A missing section is returned empty."""
     try:
         document = as_go_reads(load_verbatim(config)) or {}
-    except (yaml.YAMLError, ValueError, RecursionError):
+    except yaml.YAMLError, ValueError, RecursionError:
         document = None  # the parser's message would quote the text, which holds secrets
     if not isinstance(document, dict):
         raise ConfigError(f"the cloud-config from kairos-agent is not a YAML mapping. {_VALIDATE}")

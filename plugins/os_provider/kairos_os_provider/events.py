@@ -9,14 +9,14 @@ import json
 import sys
 from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core import ConfigError, KairosError
 from kairos_os_provider import image
 from kairos_os_provider.bootstrap import bootstrap, run_kairos
 
-Payload: TypeAlias = Mapping[str, Any]
-Response: TypeAlias = dict[str, str]
+type Payload = Mapping[str, Any]
+type Response = dict[str, str]
 
 USAGE = "kairos-agent runs this program, with an event's name as its argument. See: kairos --help"
 
@@ -49,7 +49,7 @@ def _payload(request: bytes) -> Payload:
         envelope = json.loads(request)
         data = Path(envelope["file"]).read_bytes() if envelope.get("file") else envelope["data"]
         return dict(json.loads(data or "null") or {})
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         raise ConfigError(
             'the event from kairos-agent is invalid: expected a JSON object with "name", "data" and "file".'
         ) from None

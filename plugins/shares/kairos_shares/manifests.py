@@ -8,11 +8,11 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from kairos_shares.catalogue import Share
 
-Object: TypeAlias = Mapping[str, Any]
+type Object = Mapping[str, Any]
 
 OWNER = "kairos-shares"
 

@@ -60,7 +60,7 @@ class FilesStore(LedgerStore):
         """Read the ledger from a disk that refuses writes. Nothing can change the file there, so no lock is needed."""
         try:
             return list(decode_journal(self.path.read_bytes()).entries.values())
-        except (OSError, Damage):
+        except OSError, Damage:
             return []  # the file cannot be set aside, and peers restore its entries
 
     def save(self, batch: StoreBatch) -> None:

@@ -68,7 +68,7 @@ class SqliteStore(LedgerStore):
                 connection.execute("pragma locking_mode = exclusive")  # keeps the WAL's index in memory
                 self._check_format(connection)
                 return _read_entries(connection)
-        except (sqlite3.Error, _Damage):
+        except sqlite3.Error, _Damage:
             return []  # the file cannot be set aside, and peers restore its entries
 
     def save(self, batch: StoreBatch) -> None:

@@ -9,7 +9,7 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from kairos_core import Address
 from kairos_transport_tls.handshake import Connection, TlsConnection
@@ -27,8 +27,8 @@ HANDSHAKE_START = 5.0
 """Seconds for the TLS handshake over TCP before UDP is tried too: proxies on some satellite and hotel networks accept
 TCP on the peer's behalf. Lowering it connects sooner there, but causes duplicate handshakes on busy machines."""
 
-Secure: TypeAlias = Callable[[Connection], Awaitable[TlsConnection]]
-Reached: TypeAlias = tuple[TlsConnection, Address]
+type Secure = Callable[[Connection], Awaitable[TlsConnection]]
+type Reached = tuple[TlsConnection, Address]
 
 HANDSHAKE_ERRORS = (ssl.SSLError, ConnectionResetError, ConnectionAbortedError)
 """The errors of a failed TLS handshake. The peer was reached, so the other protocol need not be tried."""

@@ -11,7 +11,6 @@ import socket
 import ssl
 import weakref
 from collections.abc import Callable
-from typing import TypeAlias
 
 from kairos_sdk.system.sockets import keep_alive, limit_unacknowledged
 
@@ -75,7 +74,7 @@ class TlsConnection(asyncio.StreamReaderProtocol):
         self.writer.transport.abort()
 
 
-Connection: TypeAlias = socket.socket | asyncio.Transport
+type Connection = socket.socket | asyncio.Transport
 """The byte stream under TLS: a connected TCP socket, a reliable UDP connection, or one end of `splice.local_pair`."""
 
 

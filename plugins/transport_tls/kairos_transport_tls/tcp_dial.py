@@ -8,12 +8,11 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from ipaddress import ip_network
-from typing import TypeAlias
 
 from kairos_core import Address
 from kairos_transport_tls.sockets import parse_host, to_kernel
 
-SocketAddress: TypeAlias = tuple[str, int] | tuple[str, int, int, int]
+type SocketAddress = tuple[str, int] | tuple[str, int, int, int]
 
 MAX_ADDRESSES = 4
 """Maximum addresses of a host name that are tried. They share the timeout, so more would leave each too little time."""

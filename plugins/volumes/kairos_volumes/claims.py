@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.opt_outs import is_opt_out
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from kairos_core import Member
     from kairos_sdk.kubernetes.machines import NodeMachines
 
-Object: TypeAlias = Mapping[str, Any]
+type Object = Mapping[str, Any]
 
 BACKUP = "kairos.io/backup"
 """The annotation of a claim that turns backups off ("no"), or only the freeze ("live")."""

@@ -6,11 +6,11 @@ import json
 import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_sdk.errors import OperationError
 
-Object: TypeAlias = Mapping[str, Any]
+type Object = Mapping[str, Any]
 
 COMMAND = "kairos.io/backup-command"
 CONTAINER = "kairos.io/backup-container"
@@ -101,7 +101,7 @@ def _arguments(text: str) -> list[str]:
         return []
     try:
         value = json.loads(text)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         value = None
     if isinstance(value, list):
         is_valid = all(isinstance(each, str) and not re.search("[\0\ud800-\udfff]", each) for each in value)

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from functools import cached_property
-from typing import TYPE_CHECKING, Protocol, TypeVar, get_args
+from typing import TYPE_CHECKING, Protocol, get_args
 
 from kairos_core import JobHost, KairosError, PeerId, Stream
 from kairos_sdk.errors import OperationError
@@ -37,8 +37,6 @@ RUN_AGAIN = 10.0
 class _Part(Protocol):
     async def run(self) -> None: ...
 
-
-_P = TypeVar("_P", bound=_Part)
 
 _Handler = Callable[[PeerId, Message], Awaitable[Message]]
 
@@ -168,7 +166,7 @@ class Parts(SharedParts):
             if (self.directory / name).exists():
                 self.start(name)
 
-    def _run(self, part: _P) -> _P:
+    def _run[P: _Part](self, part: P) -> P:
         self._tasks.create_task(_keep_running(part.run))
         return part
 

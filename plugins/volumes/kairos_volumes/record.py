@@ -127,7 +127,7 @@ class Record:
         """Parse a record and verify its signature, but not that the author has the volume. Raises ProtocolError."""
         try:
             return _parse(value)
-        except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             raise ProtocolError(Drop.MALFORMED, "the record of a volume's backup") from None
 
 
@@ -198,7 +198,7 @@ def read_peers(value: object) -> list[PeerId]:
     """Parse a list of up to 16 peer IDs. Raises ProtocolError."""
     try:
         return [PeerId.parse(each) for each in value[:16]]  # type: ignore[index]
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         raise ProtocolError(Drop.MALFORMED, "a list of machines") from None
 
 

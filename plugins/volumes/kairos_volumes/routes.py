@@ -158,7 +158,7 @@ async def _upload(call: Call) -> Response:
     try:
         offset = int(_body(call)["offset"])
         data = b64decode(_body(call)["data"], validate=True)
-    except (ValueError, LookupError, TypeError, OverflowError):
+    except ValueError, LookupError, TypeError, OverflowError:
         raise Refusal(400, "bad_body", "expected an offset, and data in base64") from None
     return json_response({"offset": await _transfers(call).blobs.upload(_blob(call), offset, data)})
 
@@ -183,7 +183,7 @@ def _blob(call: Call) -> Blob:
 
     try:
         return Blob(call.parameters["sha256"], int(call.parameters["size"]))
-    except (ProtocolError, ValueError):
+    except ProtocolError, ValueError:
         raise Refusal(400, "bad_path", "expected a SHA-256 in lower-case hexadecimal, and a positive size") from None
 
 

@@ -79,7 +79,7 @@ class _Search:
                         self._add(member.peer, value)
         except UnknownServiceError:
             pass  # a machine without this plugin holds no backups
-        except (KairosError, TimeoutError):  # the machine is too slow, or has just gone offline
+        except KairosError, TimeoutError:  # the machine is too slow, or has just gone offline
             return
         self.complete.add(member.peer)
 

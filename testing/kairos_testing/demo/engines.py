@@ -165,7 +165,7 @@ def _k3s_version(program: Path) -> str:
     """Return the version from the line `k3s version VERSION`, or an empty string."""
     try:
         output = subprocess.run([program, "--version"], capture_output=True, text=True, timeout=30, check=False).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return output.partition("\n")[0].partition(" version ")[2]
 

@@ -146,7 +146,7 @@ class Access:
         if connection is not None:
             try:
                 return self._exchange_on(connection, request)
-            except (ConnectionError, http.client.HTTPException):  # closed meanwhile, perhaps by a server restart
+            except ConnectionError, http.client.HTTPException:  # closed meanwhile, perhaps by a server restart
                 pass
         timeout = HEARTBEAT_TIMEOUT if self.is_frequent else TIMEOUT
         return self._exchange_on(

@@ -204,7 +204,7 @@ class Api:
             labels = tuple(str(label) for label in body["labels"])
             taints = tuple(str(taint) for taint in body.get("taints", ()))
             beat = Heartbeat(name, password, str(body["ip"]), (), labels, taints)
-        except (KeyError, TypeError):
+        except KeyError, TypeError:
             raise ErrorAnswer(HTTPStatus.BAD_REQUEST, "not a node") from None
         if not name or not password:
             raise ErrorAnswer(HTTPStatus.BAD_REQUEST, "node name and password must be set")

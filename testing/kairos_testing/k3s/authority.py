@@ -77,7 +77,7 @@ def is_current(leaf: Pair, authority: Pair, sans: Sequence[str] = ()) -> bool:
     certificate = x509.load_pem_x509_certificate(leaf.certificate.encode())
     try:
         certificate.verify_directly_issued_by(x509.load_pem_x509_certificate(authority.certificate.encode()))
-    except (ValueError, InvalidSignature):
+    except ValueError, InvalidSignature:
         return False
     if sans:
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value

@@ -285,5 +285,5 @@ def _print_nodes(nodes: Mapping[str, Any], output: str) -> None:
         )
         rows.append((*row, *((status["addresses"][0]["address"],) if output == "wide" else ())))
     widths = [max(len(row[column]) for row in rows) for column in range(len(rows[0]))]
-    for row in rows:
-        print("   ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    for cells in rows:
+        print("   ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)).rstrip())

@@ -31,7 +31,7 @@ def write(api: Api, method: str, target: str, body: Mapping[str, Any]) -> Any:
         return answer
     try:
         result = json.loads(leader.ask("POST", "/v1-k3s/write", {"method": method, "target": target, "body": body}))
-    except (JoinRefusal, Unreachable):
+    except JoinRefusal, Unreachable:
         raise ErrorAnswer(HTTPStatus.SERVICE_UNAVAILABLE, "etcdserver: request timed out") from None
     api.store.merge(result["state"])  # the client's next read must show its write, or the one that has won
     if result["status"] != HTTPStatus.OK:

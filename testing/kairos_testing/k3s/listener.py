@@ -227,7 +227,7 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
             raise ErrorAnswer(HTTPStatus.REQUEST_ENTITY_TOO_LARGE)
         try:
             body = json.loads(self.rfile.read(int(length)) or b"{}")
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise ErrorAnswer(HTTPStatus.BAD_REQUEST) from None
         return body if isinstance(body, dict) else {}
 

@@ -373,7 +373,7 @@ class Server:
             access.is_frequent = True
             try:
                 revision = self._store.take_news(access.ask("GET", f"/v1-k3s/news/{revision}"))
-            except (JoinRefusal, Unreachable):
+            except JoinRefusal, Unreachable:
                 continue
             api.heard[name] = time.monotonic()
 

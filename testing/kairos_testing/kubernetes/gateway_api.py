@@ -53,7 +53,7 @@ def _definition(kind: str, plural: str, spec: _Schema, scope: str = "Namespaced"
 
 
 def _gateway() -> _Schema:
-    namespaces = _object(**{"from": _text("Same")}) | {"default": {}}
+    namespaces: _Schema = _object(**{"from": _text("Same")}) | {"default": {}}
     listener = _object(
         allowedRoutes=_object(namespaces=namespaces) | {"default": {}},
         tls=_object(mode=_text("Terminate"), certificateRefs=_list(_reference("", "Secret"))),
@@ -62,7 +62,7 @@ def _gateway() -> _Schema:
 
 
 def _http_route() -> _Schema:
-    path = _object(type=_text("PathPrefix"), value=_text("/")) | {"default": {}}
+    path: _Schema = _object(type=_text("PathPrefix"), value=_text("/")) | {"default": {}}
     backend = _reference("", "Service", weight={"type": "integer", "default": 1})
     rule = _object(matches=_list(_object(path=path)) | {"default": [{}]}, backendRefs=_list(backend))
     return _object(parentRefs=_list(_reference(GROUP, "Gateway")), rules=_list(rule) | {"default": [{}]})

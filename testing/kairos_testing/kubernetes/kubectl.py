@@ -8,11 +8,9 @@ import secrets
 import time
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_testing.lab import LabError, Machine
-
-T = TypeVar("T")
 
 POLL = 1.0
 """Seconds between two attempts. Each kubectl takes about 0.1 s of CPU time."""
@@ -70,7 +68,7 @@ def is_ready(item: Mapping[str, Any]) -> bool:
     return any(each["type"] == "Ready" and each["status"] == "True" for each in item["status"].get("conditions", ()))
 
 
-async def eventually(attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
+async def eventually[T](attempt: Callable[[], Awaitable[T]], timeout: float) -> T:
     """Repeat `attempt` until it raises no LabError, and return its result. After `timeout`, raise the last error."""
     deadline = time.monotonic() + timeout
     while True:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import sys
+import json
+import subprocess
 import time
-from importlib.util import find_spec
+from pathlib import Path
 
 from kairos_core import Address
 from kairos_testing.lab.lab import Lab
@@ -17,6 +18,8 @@ NODES = 30
 
 IPV4_RANGE = "198.18.0.0/16"  # RFC 2544. Agents refuse public DHT nodes at private addresses.
 IPV6_RANGE = "2001:db8:f00::/40"  # RFC 3849
+
+SYSTEM_PYTHON = Path("/usr/bin/python3")
 
 START_TIMEOUT = 120.0
 """Seconds that the nodes may take to find each other on a busy machine."""
@@ -32,21 +35,24 @@ BOOTSTRAP = tuple(str(address) for number in (1, 2, 3) for address in addresses_
 
 
 def can_serve_dht() -> bool:
-    """Return True if libtorrent is installed. It has no wheels for some architectures and versions of Python."""
-    return find_spec("libtorrent") is not None
+    """Return True if the system's Python has libtorrent."""
+    check = [str(SYSTEM_PYTHON), "-I", "-c", "import libtorrent"]
+    return SYSTEM_PYTHON.exists() and subprocess.run(check, capture_output=True, check=False).returncode == 0
 
 
 async def serve_dht(machine: Machine) -> None:
     """Start all nodes on one machine. The caller routes IPV4_RANGE and IPV6_RANGE to it. Raises LabError."""
     if not can_serve_dht():
-        raise LabError("the lab's DHT needs libtorrent. Install it with: pip install libtorrent")
+        raise LabError("the lab's DHT needs libtorrent. Install the package python3-libtorrent")
     lines = []
     for number in range(1, NODES + 1):
         ipv4, ipv6 = addresses_of(number)
         lines += [f"address add {ipv4.host} dev eth0\n", f"address add {ipv6.host} dev eth0 nodad\n"]
     machine.path("/run/dht-addresses").write_text("".join(lines))
     await machine.run("ip", "-batch", "/run/dht-addresses")
-    process = await machine.start(sys.executable, "-m", "kairos_testing.lab.dht_nodes", log="dht")
+    nodes = [[(each.host, each.port) for each in addresses_of(number)] for number in range(1, NODES + 1)]
+    program = Path(__file__).with_name("dht_nodes.py").read_text()
+    process = await machine.start(str(SYSTEM_PYTHON), "-I", "-c", program, json.dumps(nodes), log="dht")
     deadline = time.monotonic() + START_TIMEOUT
     while "ready" not in process.last_lines().splitlines():
         if not process.is_running or time.monotonic() > deadline:

@@ -1,4 +1,7 @@
-"""Runs the nodes of a lab's DHT: `python -m kairos_testing.lab.dht_nodes`. Prints `ready` once they know each other.
+"""Runs the nodes of a lab's DHT, and prints `ready` once they know each other.
+
+The argument is a JSON list with the `[host, port]` pairs of each node. libtorrent has no wheels for Kairos' Python, so
+the system's Python runs this file, which therefore imports nothing of Kairos.
 
 They are libtorrent's, like most nodes of the public DHT, with its default limits: an address that sends one of them 50
 datagrams in ten seconds is ignored for five minutes.
@@ -6,11 +9,11 @@ datagrams in ten seconds is ignored for five minutes.
 
 from __future__ import annotations
 
+import json
 import signal
+import sys
 import time
 from typing import Any
-
-from kairos_testing.lab.dht import NODES, addresses_of
 
 _QUIET = {"enable_upnp": False, "enable_natpmp": False, "enable_lsd": False, "enable_ip_notifier": False}
 """Turns off the defaults of libtorrent that would contact other hosts."""
@@ -25,12 +28,13 @@ _ENOUGH = 16
 def main() -> None:
     import libtorrent
 
+    nodes = json.loads(sys.argv[1])
     sessions = []
-    for number in range(1, NODES + 1):
+    for addresses in nodes:
         settings: Any = {
             **_QUIET,
-            "listen_interfaces": ",".join(map(str, addresses_of(number))),
-            "dht_bootstrap_nodes": "" if number == 1 else ",".join(map(str, addresses_of(1))),
+            "listen_interfaces": _endpoints(addresses),
+            "dht_bootstrap_nodes": "" if addresses is nodes[0] else _endpoints(nodes[0]),
             "enable_dht": True,
             "alert_mask": 0,
         }
@@ -39,12 +43,16 @@ def main() -> None:
     while min(map(_known_nodes, sessions)) < _ENOUGH:
         for place, session in enumerate(sessions):
             for step in _STEPS:
-                for address in addresses_of((place + step + turn) % NODES + 1):
-                    session.add_dht_node((address.host, address.port))
+                for host, port in nodes[(place + step + turn) % len(nodes)]:
+                    session.add_dht_node((host, port))
         turn += 2
         time.sleep(0.5)
     print("ready", flush=True)
     signal.pause()
+
+
+def _endpoints(addresses: list[tuple[str, int]]) -> str:
+    return ",".join(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in addresses)
 
 
 def _known_nodes(session: Any) -> int:

@@ -13,7 +13,6 @@ from contextlib import suppress
 from copy import copy
 from enum import StrEnum
 from pathlib import Path
-from typing import TypeVar
 
 from kairos_testing.lab import systemd, without_ipv6
 from kairos_testing.lab.file_system import FileSystem
@@ -24,7 +23,6 @@ from kairos_testing.lab.process import Process
 
 _INIT = Path(__file__).with_name("machine.sh")
 _CLONE_NEWNET = 0x40000000  # linux/sched.h
-_T = TypeVar("_T")
 
 _HIDE_IPV6 = """
 echo 1 >/proc/sys/net/ipv6/conf/all/disable_ipv6
@@ -225,7 +223,7 @@ class Machine:
             self._require_success(command, output)
         return output
 
-    async def call(self, function: Callable[[], _T]) -> _T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         """Call a blocking function in the machine's network. This costs far less than a process. Raises LabError."""
         thread = ThreadPoolExecutor(1)  # not the loop's pool: the thread stays in the machine's network
         try:

@@ -225,7 +225,7 @@ class Host:
         """Return an answer of the agent's API, or None. This costs far less than a command."""
         try:
             return await asyncio.to_thread(ApiClient(f"unix://{self.machine.path(SOCKET)}", {}).get, route)
-        except (ControlError, LabError):
+        except ControlError, LabError:
             return None
 
     async def _serve(self) -> None:

@@ -14,7 +14,7 @@ from datetime import datetime
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
 from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_testing.agents import Network
@@ -50,7 +50,6 @@ LOST_AFTER = 20.0
 Disturbance = Callable[["World", Process | None, list[Host]], Awaitable[None]]
 """A fault. It gets the running command, if any, and the workers that the step does not need."""
 
-_T = TypeVar("_T")
 _INCOMPLETE = re.compile("outside copy incomplete|no outside copy yet")
 _COLLEAGUES = "/api/v1/serviceaccounts?labelSelector=kairos.io/user"
 
@@ -226,7 +225,7 @@ class World:
         answer = await self.until("the bridge answers", lambda: self.laptop.get("rollouts"))
         return next((each for each in answer["rollouts"] if each["kind"] == kind), None)
 
-    async def until(self, what: str, look: Callable[[], Awaitable[_T | None]]) -> _T:
+    async def until[T](self, what: str, look: Callable[[], Awaitable[T | None]]) -> T:
         """Return the first true result of `look`. Raises Violation when the `patience` has run out."""
         deadline = time.monotonic() + self.patience
         while not (result := await look()):

@@ -61,7 +61,7 @@ class Client:
             code, _ = await self._machine.call(
                 partial(ask, "POST", OBJECTS, body, headers={"Content-Type": "application/json"})
             )
-        except (OSError, HTTPException):
+        except OSError, HTTPException:
             return False
         if code < 300:
             self._acknowledged.append(name)

@@ -8,7 +8,7 @@ import signal
 import uuid
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from kairos_testing.isolation import ISOLATED
 from kairos_testing.lab import Lab, LabError, Link, Machine, Output, Process
@@ -22,7 +22,6 @@ from kairos_testing.virtual.system.kernel import Computer, Sink, kernel
 AWAKE = 0.05
 """The least number of seconds that machines run between two jumps of the clocks."""
 
-_T = TypeVar("_T")
 _ENVIRONMENT = {"PATH": programs.PATH, "HOME": "/root", "LANG": "C.UTF-8", **ISOLATED}
 _DIRECTORIES = ("/etc/kairos", "/etc/rancher", "/var/lib/kairos", "/var/log", "/usr/local/bin", "/root", "/run", "/tmp")
 _VOLATILE = ("/run", "/proc", "/tmp")
@@ -145,9 +144,9 @@ class SimulatedMachine(Machine):
     def file_system(self, directory: str) -> FileSystem:
         return _SimulatedFileSystem(self._computer, directory)
 
-    async def call(self, function: Callable[[], _T]) -> _T:
+    async def call[T](self, function: Callable[[], T]) -> T:
         self.path("/")
-        result: list[_T | Exception] = []
+        result: list[T | Exception] = []
 
         def main() -> None:
             try:

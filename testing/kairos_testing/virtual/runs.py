@@ -13,12 +13,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from kairos_testing.isolation import ISOLATED
 from kairos_testing.lab.namespaces import LabError
 
-TESTED_PYTHONS = ((3, 11), (3, 12), (3, 13), (3, 14))
+TESTED_PYTHONS = ((3, 15),)
 """The simulation uses private names of the standard library, so each minor version needs a test."""
 
 MAX_STANDSTILL = 30.0
@@ -27,14 +27,12 @@ MAX_STANDSTILL = 30.0
 _INHERITED = ("LD_LIBRARY_PATH", "PYTHONDONTWRITEBYTECODE", "PYTHONHOME", "PYTHONPYCACHEPREFIX", "TMPDIR")
 """The variables that say where the worker finds and keeps its files. Any other could change a run."""
 
-_T = TypeVar("_T")
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run(Generic[_T]):
+class Run[T]:
     """The end of a scenario. Two runs with the same `trace` had the same events at the same virtual times."""
 
-    result: _T
+    result: T
     trace: str
     seconds: float  # virtual ones
     cpu: float
@@ -89,9 +87,9 @@ class VirtualRunner:
             self._requests.close()
         self._worker.wait()
 
-    def run(
-        self, scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None
-    ) -> Run[_T]:
+    def run[T](
+        self, scenario: Callable[..., Awaitable[T]], *arguments: Any, seed: int = 1, keep: Path | None = None
+    ) -> Run[T]:
         """Run `await scenario(lab, *arguments)` with a new `VirtualLab`. Raises LabError with any traceback.
 
         `scenario` must be a function at the top level of a module. Its arguments and result are pickled. `seed` fixes
@@ -111,8 +109,8 @@ class VirtualRunner:
         try:
             pickle.dump(request, self._requests)
             self._requests.flush()
-            answer: Run[_T] | str = pickle.load(self._answers)
-        except (EOFError, BrokenPipeError):
+            answer: Run[T] | str = pickle.load(self._answers)
+        except EOFError, BrokenPipeError:
             code = self._worker.wait()
             self._stop()
             raise LabError(f"the simulation has exited with {code}") from None
@@ -124,7 +122,7 @@ class VirtualRunner:
         return answer
 
 
-def run(scenario: Callable[..., Awaitable[_T]], *arguments: Any, seed: int = 1, keep: Path | None = None) -> Run[_T]:
+def run[T](scenario: Callable[..., Awaitable[T]], *arguments: Any, seed: int = 1, keep: Path | None = None) -> Run[T]:
     """Run one scenario, as `VirtualRunner.run` does."""
     with VirtualRunner() as runner:
         return runner.run(scenario, *arguments, seed=seed, keep=keep)

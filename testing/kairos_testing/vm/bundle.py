@@ -14,7 +14,7 @@ from pathlib import Path
 
 from kairos_testing.vm.command import must
 from kairos_testing.vm.disk import make_disk, megabytes_of
-from kairos_testing.vm.system import PLACE, System
+from kairos_testing.vm.system import PLACE, PYTHON_VERSION, System
 
 PLATFORMS = ("manylinux_2_17_x86_64", "manylinux2014_x86_64", "manylinux_2_28_x86_64")
 
@@ -32,7 +32,7 @@ def make_bundle(projects: Sequence[Path], system: System, directory: Path, share
     wheels.mkdir(parents=True)
     for project in projects:
         must(sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-d", wheels, cwd=project)
-    _install(sorted(wheels.glob("*.whl")), tree, system.python_version())
+    _install(sorted(wheels.glob("*.whl")), tree, PYTHON_VERSION)
     add_kit(tree)
     _compile(tree, system)
     copies = tree / Path(SHARED).name

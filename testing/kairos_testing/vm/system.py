@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from kairos_testing.kubernetes.conda import install_packages
 from kairos_testing.lab import LabError
 from kairos_testing.vm.command import must
 from kairos_testing.vm.disk import make_disk
@@ -24,10 +25,14 @@ PLACE = "opt/kairos"
 """The mount point of the disk with Kairos: `root/etc/fstab` mounts it, and a .pth file adds it to the path of
 Python."""
 
+PYTHON_VERSION = "3.15"
+PYTHON_PREFIX = "opt/python"
+"""The place of conda-forge's Python. Debian's is too old for Kairos."""
+
 KERNEL = "linux-image-cloud-amd64"
 PACKAGES = (
     *("systemd-sysv", "dbus", "udev", "kmod", "qemu-guest-agent"),
-    *("python3", "curl", "ca-certificates", "procps", "iproute2", "iputils-ping", "nftables"),
+    *("curl", "ca-certificates", "procps", "iproute2", "iputils-ping", "nftables"),
     "wireguard-tools",  # its kernel module comes with the kernel
     *("iptables", "ipset", "conntrack"),  # a k3s that was built from its source may need their libraries
 )
@@ -66,11 +71,6 @@ class System:
     def tree(self) -> Path:
         return self.directory / "tree"
 
-    def python_version(self) -> str:
-        """Return the version of the machines' Python as pip names it, for example 3.11."""
-        [version] = {path.name for path in self.tree.glob("usr/lib/python3.*")}
-        return version.removeprefix("python")
-
 
 def find_system() -> System:
     """Return the cached system, building it first if necessary (a minute or two). Raises LabError."""
@@ -102,6 +102,7 @@ def _make(system: System) -> None:
     debian = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}  # it also runs programs inside the new system
     must("debootstrap", "--variant=minbase", f"--include={packages}", codename, system.tree, archive, env=debian)
     _add_kernel(system)
+    _add_python(system.tree)
     _add_settings(system.tree)
     make_disk(system.tree, system.disk, MEGABYTES)
 
@@ -136,6 +137,13 @@ def _add_kernel(system: System) -> None:
     shutil.move(unpacked / "lib/modules" / version, modules / version)
     must("depmod", "-b", system.tree, version)
     shutil.rmtree(unpacked)
+
+
+def _add_python(tree: Path) -> None:
+    prefix = tree / PYTHON_PREFIX
+    install_packages([f"python {PYTHON_VERSION}.*"], prefix, lambda *_: None)
+    (prefix / f"lib/python{PYTHON_VERSION}/site-packages/kairos.pth").write_text(f"/{PLACE}\n")
+    (tree / "usr/bin/python3").symlink_to(f"/{PYTHON_PREFIX}/bin/python3")
 
 
 def _add_settings(tree: Path) -> None:

@@ -33,11 +33,8 @@ def mirrors() -> Iterator[Path]:
         pip = (sys.executable, "-m", "pip", "--quiet")
         subprocess.run([*pip, "install", f"--target={directory}/uv", "uv"], check=True)
         download_wheels(requirements, ARCH, directory / "index")
-        for version in (f"3.{sys.version_info.minor}", "3.13"):
-            options = (f"--dest={directory}/index", f"--python-version={version}", "--only-binary=:all:")
-            subprocess.run(
-                [*pip, "download", *options, f"-c{ROOT}/constraints.txt", "hatchling", *requirements], check=True
-            )
+        options = (f"--dest={directory}/index", "--only-binary=:all:", f"-c{ROOT}/constraints.txt")
+        subprocess.run([*pip, "download", *options, "hatchling", *requirements], check=True)
         for package in pinned_packages(ARCH):
             copy = directory / "conda-forge" / package.path
             copy.parent.mkdir(parents=True, exist_ok=True)
@@ -76,11 +73,11 @@ async def test_an_installation_from_a_git_url_deploys_real_kubernetes(site, mirr
     )
 
 
-async def test_an_installation_from_wheels_with_another_python_deploys_real_kubernetes(
+async def test_an_installation_from_wheels_with_conda_forges_python_deploys_real_kubernetes(
     site, mirrors: Path, wheels: Path
 ) -> None:
     shutil.copytree(wheels, mirrors / "wheels")
     (mirrors / "wheels").chmod(0o755)
-    await asyncio.to_thread(install_packages, ["python 3.13.*"], mirrors / "python", lambda *_: None)
+    await asyncio.to_thread(install_packages, ["python 3.15.*"], mirrors / "python", lambda *_: None)
     options = f"--python {mirrors}/python/bin/python --find-links {mirrors}/wheels"
     await install_and_deploy(site, mirrors, f"{options} 'kairos-core[default]' --with kairos-engine-kubeadm")

@@ -190,7 +190,7 @@ async def require_working_nodes(site):
 async def diagnosis_on_failure(site):
     try:
         yield
-    except (AssertionError, LabError):
+    except AssertionError, LabError:
         script = (
             "kubectl get nodes,pods,pv -A -o wide; kubectl get events -A | tail -n 40; kairos status; kairos doctor"
         )

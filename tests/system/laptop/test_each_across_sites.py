@@ -16,7 +16,6 @@ from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.shops import Shops
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(3000)]
-pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 NAMES = [f"shop-{number}" for number in range(1, 11)]
 ENGINE = FakeK3s()

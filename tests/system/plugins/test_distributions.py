@@ -63,7 +63,7 @@ def test_every_wheel_has_the_licence_and_descriptive_metadata(wheels: Path) -> N
             assert information(file, "licenses/LICENSE") == LICENCE, wheel.name
         told = metadata(wheel)
         assert told["License-Expression"] == "Apache-2.0"
-        assert told["Requires-Python"] == ">=3.11"
+        assert told["Requires-Python"] == ">=3.15"
         assert told["Summary"]
         assert str(told.get_payload()).startswith("# "), f"{wheel.name} has no README"
 

@@ -30,7 +30,7 @@ async def until_reported(agent: Agent, *beginnings: str) -> None:
     def holds(seen) -> bool:
         found = (each for each in seen[0]["findings"] if each["check"] == "operator key")
         messages = [each["message"] for each in found if each["subject"] != "bridges"]
-        return len(messages) == len(beginnings) and all(map(str.startswith, messages, beginnings))
+        return len(messages) == len(beginnings) and all(map(str.startswith, messages, beginnings, strict=True))
 
     await until([agent], holds, TIMEOUT, f"the findings {beginnings}")
 

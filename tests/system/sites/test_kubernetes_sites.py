@@ -19,7 +19,6 @@ pytestmark = [
     pytest.mark.thorough,
     pytest.mark.timeout(1500),
 ]
-pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 STEP = 400.0
 

@@ -18,7 +18,6 @@ from kairos_testing.lab.dht import NODES, serve_dht
 from kairos_testing.lab.site import add_site
 
 pytestmark = pytest.mark.system
-pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 ENTRIES = {"dht.libtorrent.org": 1, "dht.transmissionbt.com": 2, "router.bt.ouinet.work": 3}
 """The plugin's bootstrap hosts, and the numbers of the lab's nodes that replace them."""

@@ -22,7 +22,6 @@ pytestmark = [
     pytest.mark.thorough,
     pytest.mark.timeout(1500),
 ]
-pytest.importorskip("libtorrent", reason="no libtorrent for this architecture or this Python")
 
 ELASTIC_IP = "192.168.1.110"
 

@@ -278,7 +278,7 @@ def _describe(certificate: bytes | None) -> tuple[str, list[str]]:
         parsed = x509.load_der_x509_certificate(certificate or b"")
         names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         return parsed.issuer.rfc4514_string(), names.get_values_for_type(x509.DNSName)
-    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion):
+    except ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.InvalidVersion:
         return "", []
 
 

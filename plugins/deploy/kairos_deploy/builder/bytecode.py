@@ -10,8 +10,8 @@ from pathlib import PurePosixPath
 
 from kairos_app.install.tarball import Tree
 
-PYTHON_VERSION = "3.11"
-"""The archive's Python. Later versions need more memory, and third-party plugins may have compiled code for this."""
+PYTHON_VERSION = "3.15"
+"""The archive's Python. A change of it is an upgrade step for third-party plugins with compiled code."""
 
 CACHE_TAG = f"cpython-{PYTHON_VERSION.replace('.', '')}"
 CAN_COMPILE = sys.implementation.cache_tag == CACHE_TAG

@@ -35,6 +35,8 @@ CONTENTS = {
     "libstdcxx": r"lib/libstdc\+\+\.so\.6",  # manylinux wheels may rely on it
     "openssl": r"lib/lib(ssl|crypto)\.so\.3",
     "bzip2": r"lib/libbz2\.so\.1\.0",
+    "zstd": r"lib/libzstd\.so\.1",
+    "libmpdec": r"lib/libmpdec\.so\.\d+",
     **dict.fromkeys(("libsqlite", "libffi", "libexpat", "libuuid", "libzlib", "liblzma"), r"lib/lib\w+\.so\.\d+"),
 }
 """A pattern for the files that the archive takes from each package of conda-forge."""

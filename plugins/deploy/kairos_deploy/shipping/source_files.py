@@ -63,6 +63,6 @@ def _git_files(project: Path, *options: str) -> set[Path] | None:
     """Return None without Git, or outside a repository."""
     try:
         done = subprocess.run(["git", "ls-files", "-z", *options], cwd=project, capture_output=True, check=True)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return {(project / os.fsdecode(name)).resolve() for name in done.stdout.split(b"\0") if name}

@@ -38,7 +38,7 @@ async def run_child(order: Order) -> Result:
             return Result.decode(await process.stdout.readline())  # the reader limits the length of a line
     except TimeoutError:
         return Result(refusal="its UPnP service did not answer in time")
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return Result(refusal="the process that sends the UPnP requests could not run")
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_discovery_portmap.messages import InternalPort, Protocol
 from kairos_sdk.text import clean
 
-Ports: TypeAlias = dict[InternalPort, int]
+type Ports = dict[InternalPort, int]
 """The external port for each internal one."""
 
 

@@ -78,7 +78,7 @@ class GatewayRequester(UpnpRequester):
                     body += chunk
                     if len(body) > MAX_DOCUMENT:
                         raise RouterError("its UPnP response is too large")
-        except (aiohttp.ClientError, TimeoutError):
+        except aiohttp.ClientError, TimeoutError:
             raise RouterError("its UPnP service does not answer") from None
         return HttpResponse(response.status, response.headers, body.decode(errors="replace"))
 
@@ -114,7 +114,7 @@ async def call(service: UpnpService, action: str, **arguments: Any) -> Mapping[s
         return await service.action(action).async_call(**arguments)
     except UpnpActionError as error:
         raise RouterError(f"UPnP error {error.error_code} ({error.error_desc})", error.error_code) from None
-    except (UpnpError, KeyError, ValueError):
+    except UpnpError, KeyError, ValueError:
         raise RouterError(f"its UPnP action {action} does not work") from None
 
 
@@ -161,7 +161,7 @@ def _empty_if_missing(response: HttpResponse) -> HttpResponse:
 async def _external_host(service: UpnpService) -> str:
     try:
         address = IPv4Address((await call(service, "GetExternalIPAddress")).get("NewExternalIPAddress"))
-    except (RouterError, ValueError):
+    except RouterError, ValueError:
         return ""
     is_invalid = address.is_unspecified or address.is_loopback or address.is_link_local or address.is_multicast
     return "" if is_invalid else str(address)

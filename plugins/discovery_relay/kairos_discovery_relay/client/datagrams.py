@@ -14,12 +14,11 @@ import errno
 import socket
 import struct
 from collections.abc import Callable
-from typing import TypeAlias
 
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 
-Forward: TypeAlias = Callable[[str, bytes, int], None]
+type Forward = Callable[[str, bytes, int], None]
 """Called with a member's loopback address, a batch of datagrams, and their size (the last may be shorter)."""
 
 BATCH = 16

@@ -25,7 +25,7 @@ async def open_tunnel(proxy: str, target: Address, limit: int) -> tuple[asyncio.
         port = url.port or default_port
         host = (url.hostname or "").encode("idna").decode()
         request = _request(target, url.username, url.password)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise OSError(_INVALID) from None
     if not host:
         raise OSError(_INVALID)
@@ -53,7 +53,7 @@ async def _read_response(reader: asyncio.StreamReader) -> None:
     """Read only the head of the response, since the target's first bytes may follow in the same segment."""
     try:
         status = status_code(await reader.readuntil(b"\r\n\r\n"))
-    except (asyncio.IncompleteReadError, asyncio.LimitOverrunError):
+    except asyncio.IncompleteReadError, asyncio.LimitOverrunError:
         status = None
     if status is None:
         raise OSError("the proxy did not answer with HTTP")

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
-
-Holder = TypeVar("Holder")
 
 
-class BufferUsage(Generic[Holder]):
+class BufferUsage[Holder]:
     """Counts the bytes that the relay buffers per network. When memory is full, each network gets an equal share."""
 
     def __init__(self) -> None:

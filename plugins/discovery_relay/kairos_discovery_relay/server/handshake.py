@@ -59,7 +59,7 @@ class Handshake(asyncio.BufferedProtocol):
             transport = await relay.loop.start_tls(
                 self.transport, self, relay.tls, server_side=True, ssl_handshake_timeout=relay.limits.hello
             )
-        except (OSError, asyncio.CancelledError):  # ssl.SSLError is an OSError
+        except OSError, asyncio.CancelledError:  # ssl.SSLError is an OSError
             self._refuse(RelayDrop.MALFORMED)
             self.connection_lost(None)
             return

@@ -3,19 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
-from typing import Generic, TypeVar
 
 from kairos_core import ProtocolError
 from kairos_discovery_relay.drops import RelayDrop
 from kairos_discovery_relay.frames import Hello
 from kairos_discovery_relay.server.limits import Limits
 
-Link = TypeVar("Link")
 
-End = TypeVar("End")
-
-
-class RoomTable(Generic[Link]):
+class RoomTable[Link]:
     """Maps each network's client IDs to their relay connections. A network without clients is removed."""
 
     def __init__(self, limits: Limits) -> None:
@@ -64,7 +59,7 @@ class RoomTable(Generic[Link]):
         return [link for links in self._rooms.values() for link in links.values()]
 
 
-class PendingStreams(Generic[End]):
+class PendingStreams[End]:
     """Matches the client that opens a relayed stream with the client that accepts it."""
 
     def __init__(self, limits: Limits) -> None:

@@ -105,5 +105,5 @@ class Stream(Connection):
         super().connection_lost(exc)
 
     def _close(self) -> None:
-        if not self.transport.is_closing():  # Python 3.11.2 cannot abort a TLS transport that was closed twice
+        if not self.transport.is_closing():
             self.transport.close()

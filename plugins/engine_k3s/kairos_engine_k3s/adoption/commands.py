@@ -8,7 +8,7 @@ import socket
 import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 import yaml
@@ -37,8 +37,6 @@ _HEADER = """\
 # Written by kairos deploy --adopt: the name, the flags and the variables that k3s had on this machine.
 # After an edit, restart the service kairos.
 """
-
-T = TypeVar("T")
 
 
 @click.group(cls=CommandGroup, hidden=True)
@@ -173,7 +171,7 @@ async def _check_works(disk: Disk) -> None:
         raise EngineError(f"{running.name}.service is still starting")
 
 
-async def _repeated(attempt: Callable[[], Awaitable[T]], seconds: float) -> T:
+async def _repeated[T](attempt: Callable[[], Awaitable[T]], seconds: float) -> T:
     deadline = time.monotonic() + seconds
     while True:
         try:

@@ -147,7 +147,7 @@ def is_server_of(authority: str, url: str) -> bool:
         parts = urlsplit(url)
         with socket.create_connection((parts.hostname, parts.port or 443), _CONNECT_TIME) as connection:
             context.wrap_socket(connection).close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False
     return True
 

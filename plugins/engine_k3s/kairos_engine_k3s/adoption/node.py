@@ -75,5 +75,5 @@ def _node(item: Object, cluster: str) -> Node:
 def _words(annotation: str) -> tuple[str, ...]:
     try:
         return tuple(map(str, json.loads(annotation)))
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise EngineError("the annotation k3s.io/node-args of its Node is not a list in JSON") from None

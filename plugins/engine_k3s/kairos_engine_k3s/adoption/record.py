@@ -42,7 +42,7 @@ class Record:
         text = disk.read(ADOPTED)
         try:
             return None if text is None else cls(**json.loads(text))
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise EngineError(f"{ADOPTED} is damaged, or from a newer Kairos") from None
 
     def save(self, disk: Disk) -> None:

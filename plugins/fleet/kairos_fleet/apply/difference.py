@@ -7,12 +7,12 @@ import re
 from collections.abc import Mapping
 from difflib import SequenceMatcher
 from types import MappingProxyType
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_app.doctor.partial_config import SettingText, combined_list
 from kairos_fleet.apply.layers import Key, Values, file_path
 
-OwnValues: TypeAlias = Mapping[str, Any]
+type OwnValues = Mapping[str, Any]
 """What a machine's own files set, by name, as `kairos config` shows it."""
 
 _FLAG = re.compile(r"--?[\w-]+")

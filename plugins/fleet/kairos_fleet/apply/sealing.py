@@ -45,7 +45,7 @@ class SealedLayer:
         """Decrypt this layer of settings. Raises OperationError for a wrong key."""
         try:
             return decode_content(self.selector, AESGCM(key).decrypt(_NONCE, b64decode(self.data), _CONTEXT))
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise OperationError("the key does not decrypt the applied settings") from None
 
 

@@ -94,7 +94,7 @@ class Catalogue:
         names = []
         try:
             names = os.listdir(self._directory)  # `glob` would hide an error
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             pass
         except OSError as error:
             logger.warning("cannot read the backup metadata in %s: %s", self._directory, error.strerror)
@@ -106,7 +106,7 @@ class Catalogue:
                     set_aside(file, "Its backup is kept")
                 record = Record.from_json(json.loads(content))
                 self._records[record.blob.digest] = record
-            except (OSError, ValueError, ProtocolError):
+            except OSError, ValueError, ProtocolError:
                 logger.warning("ignoring the damaged backup metadata file %s. Delete it to free its backup", file)
                 self._unread.add(file.stem)
 

@@ -57,7 +57,7 @@ class History:
                 complete_after=int(data["complete_after"]),
                 data_break=Break.from_json(json.loads(data["break"])) if data["break"] else None,
             )
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return History()
 
     def to_data(self) -> dict[str, str]:

@@ -196,7 +196,7 @@ def _verified(text: str, signature: str) -> Record | None:
             signature=signature,
         )
         is_valid = is_signed_by(record.master, _RECORD_CONTEXT + text.encode(), bytes.fromhex(signature))
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError, EngineError, ProtocolError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError, EngineError, ProtocolError:
         return None
     return record if is_valid else None
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import cache, partial
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core import ControlError
 from kairos_fleet.apply.difference import OwnValues, depends_on_own_files, describe_difference
@@ -15,7 +15,7 @@ from kairos_fleet.cli.apply_files import replaced_files, require_support
 from kairos_fleet.cli.remote_client import RemoteClient
 from kairos_fleet.rollout.planning import Machine
 
-OwnReader: TypeAlias = Callable[[Machine], OwnValues | None]
+type OwnReader = Callable[[Machine], OwnValues | None]
 
 PARALLEL = 8
 """Machines that are asked at the same time."""

@@ -80,5 +80,5 @@ def _parse_test_result(answer: str, master: Machine) -> dict[str, Any]:
             "counts": {clean(name): number(result["counts"], name) for name in result["counts"]},
             "skipped": [clean(name) for name in result["skipped"]],
         }
-    except (ValueError, LookupError, TypeError, AttributeError):
+    except ValueError, LookupError, TypeError, AttributeError:
         raise OperationError(f"{master.name} has sent an invalid result of the test. Run the command again") from None

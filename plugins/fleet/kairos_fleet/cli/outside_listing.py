@@ -98,7 +98,7 @@ def _volumes(index: Index) -> list[Row]:
             name = record.get("group") or hashlib.sha256(text.encode()).hexdigest()[:8]
             date = min(record.get("clock") or record["time"], 1 << 35)
             rows.append({"id": name, "time": date, "size": record["size"], "claim": record["claim"]})
-    except (LookupError, TypeError, ValueError, AttributeError):
+    except LookupError, TypeError, ValueError, AttributeError:
         raise OperationError("this version cannot read the copy's list of volumes. Upgrade Kairos") from None
     return sorted(rows, key=lambda row: row["claim"])
 

@@ -32,7 +32,7 @@ class RemoteClient:
         self._key = key
         self._timeout = timeout
 
-    def log(self, machine: Machine, query: Query) -> Generator[str, None, None]:
+    def log(self, machine: Machine, query: Query) -> Generator[str]:
         """Yield the lines of a log. They may contain control characters."""
         with closing(self._items(machine, query)) as items:
             for item in islice(items, None if query.follow else query.lines):
@@ -49,7 +49,7 @@ class RemoteClient:
                         bundle += b64decode(item["bundle"], validate=True)
                     else:
                         findings.append(_finding(item))
-                except (KeyError, TypeError, ValueError):
+                except KeyError, TypeError, ValueError:
                     raise OperationError("the remote machine's answer is not valid") from None
                 if len(findings) > MAX_FINDINGS or len(bundle) > MAX_BUNDLE * with_bundle:
                     raise OperationError("the remote machine's answer is too large")
@@ -80,7 +80,7 @@ class RemoteClient:
             raise OperationError("the remote machine's answer is not valid")
         return found[0]
 
-    def _items(self, machine: Machine, query: Query) -> Generator[Any, None, None]:
+    def _items(self, machine: Machine, query: Query) -> Generator[Any]:
         if not machine.is_alive:
             raise OperationError("the machine is offline. See: kairos status")
         name = safe_name(machine.name, machine.peer)

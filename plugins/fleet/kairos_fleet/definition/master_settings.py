@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from itertools import islice
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 from kairos_core import Engine, SecretStr
 from kairos_core.host.damaged_files import keep_copy, read_json
@@ -38,7 +38,7 @@ class Kept:
     is_own: bool = False
 
 
-Table: TypeAlias = Mapping[str, Kept]
+type Table = Mapping[str, Kept]
 
 
 def shown_text(text: str, limit: int = MAX_SHOWN) -> str:
@@ -240,7 +240,7 @@ class MasterSettings:
             table = decode(read_json(self._file))
         except FileNotFoundError:
             return None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             raise OperationError(f"cannot read {self._file}. Copy it from another master, or delete it") from None
         return None if table is None else self._shown_anew(table)
 

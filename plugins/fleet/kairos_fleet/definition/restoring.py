@@ -77,7 +77,7 @@ def read_content(directory: Path) -> dict[str, Any]:
         return dict(json.loads((directory / DEFINITION).read_bytes()))
     except FileNotFoundError:
         return {}
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         raise OperationError(
             "the definition in the backup is damaged. Use another backup: kairos backup list"
         ) from None

@@ -239,5 +239,5 @@ def _details(entry: Mapping[str, Any]) -> dict[str, str | int]:
 def _system_name() -> str:
     try:
         return platform.freedesktop_os_release()["PRETTY_NAME"][:80]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return platform.system()

@@ -75,7 +75,7 @@ def entries_of(index: Index | None) -> list[Entry]:
         return []
     try:
         found = [_read_entry(each) for each in index.content["backups"]]
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         raise OperationError("the index of the copy has an unknown format. Upgrade Kairos on this machine") from None
     return [each for each in found if each.file in index.files]
 

@@ -63,11 +63,11 @@ class Answers:
         finally:
             await answer.close()
 
-    def read(self, query: Query) -> AsyncGenerator[Any, None]:
+    def read(self, query: Query) -> AsyncGenerator[Any]:
         """Yield the items of the answer to an authorized query. Raises KairosError."""
         return self._repair(query.subject) if query.subject in REPAIRS else sources.read(self.host, query)
 
-    async def _repair(self, step: str) -> AsyncGenerator[Any, None]:
+    async def _repair(self, step: str) -> AsyncGenerator[Any]:
         result = await repair(self.host, step)
         if self._etcd is not None:
             self._etcd.report(read_space(result.get("after")))

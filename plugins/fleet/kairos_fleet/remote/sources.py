@@ -37,7 +37,7 @@ _HEXADECIMAL = re.compile(r"[0-9a-f]+")
 _KEY_LINE_LENGTHS = (64, 70)
 
 
-def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
+def read(host: JobHost, query: Query) -> AsyncGenerator[Any]:
     """Yield the requested log lines or settings, or the findings and then chunks of a bundle. Raises KairosError."""
     if query.subject == "settings":
         return _own_settings(host)
@@ -46,7 +46,7 @@ def read(host: JobHost, query: Query) -> AsyncGenerator[Any, None]:
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
 
 
-async def _log(host: JobHost, query: Query) -> AsyncGenerator[str, None]:
+async def _log(host: JobHost, query: Query) -> AsyncGenerator[str]:
     lines = await _open_log(host, query)
     is_key = False
     try:
@@ -71,14 +71,14 @@ async def _open_log(host: JobHost, query: Query) -> AsyncIterator[str]:
     return service.log(query.lines, follow=query.follow)
 
 
-async def _foreign_files(host: JobHost, query: Query) -> AsyncGenerator[str, None]:
+async def _foreign_files(host: JobHost, query: Query) -> AsyncGenerator[str]:
     written = WrittenFiles(host.state_directory)
     for path in query.paths:
         if await asyncio.to_thread(written.is_foreign, path):
             yield path
 
 
-async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
+async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any]]:
     """Yield each name and value in this machine's own files. `kairos config` hides the secrets."""
     if not host.config_paths:
         raise OperationError("the machine does not know its own files")
@@ -90,7 +90,7 @@ async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any], None]:
         yield [each["setting"], each["value"]]
 
 
-async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any], None]:
+async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any]]:
     """Run `kairos doctor` in a child process, so that the checks neither block the agent nor increase its memory."""
     with disk_errors("write a temporary file"), tempfile.TemporaryDirectory(prefix="kairos-doctor-") as directory:
         bundle = Path(directory, "bundle.tar.gz")

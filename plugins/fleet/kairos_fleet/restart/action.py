@@ -111,7 +111,7 @@ class Restart(Action):
         try:
             saved = read_json(self._file)
             return dict(saved) if saved["id"] == order.id else {}
-        except (OSError, KeyError, TypeError, ValueError):
+        except OSError, KeyError, TypeError, ValueError:
             return {}
 
     async def _save(self, order: Order, mark: str) -> None:

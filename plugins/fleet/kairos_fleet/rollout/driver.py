@@ -439,7 +439,7 @@ class Rollouts:
             return replace(state, active=Order.from_json(saved["active"]) if saved["active"] else None)
         except FileNotFoundError:
             return State()
-        except (OSError, KeyError, TypeError, ValueError):
+        except OSError, KeyError, TypeError, ValueError:
             logger.warning("%s cannot be read, so this machine prepares the current rollouts again", self._file)
             return State()
 

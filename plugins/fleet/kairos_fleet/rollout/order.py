@@ -107,7 +107,8 @@ class Order:
     def from_json(cls, value: Mapping[str, Any]) -> Order:
         """Parse a rollout order from JSON, ignoring unknown keys. Raises KeyError, TypeError or ValueError."""
         known = {each.name: value[each.name] for each in fields(cls) if each.name in value}
-        order = cls(**known | {"batches": tuple(value["batches"]), "mode": Mode(value["mode"])})
+        known.update(batches=tuple(value["batches"]), mode=Mode(value["mode"]))
+        order = cls(**known)
         texts = (order.kind, order.id, order.title, order.skipped, order.source, order.origin, *order.batches)
         if not (
             all(isinstance(each, str) for each in texts)

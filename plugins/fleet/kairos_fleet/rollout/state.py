@@ -142,7 +142,7 @@ def decode(value: Any) -> State | None:
             is_ready=value["is_ready"] is True,
             cordon=_decode_table(value.get("cordons", {})).get("last"),
         )
-    except (KeyError, TypeError, ValueError, AttributeError, ProtocolError):
+    except KeyError, TypeError, ValueError, AttributeError, ProtocolError:
         return None
 
 

@@ -197,7 +197,7 @@ def open_archive(content: IO[bytes] | Path, label: str) -> Iterator[Archive]:
                 yield Archive(_TarFiles(stack.enter_context(open_tar(file, LIMITS))))
     except (tarfile.TarError, ValueError) as error:
         raise ControlError(f"{label} is not a valid archive of an image: {clean(str(error), 200)}. {advice}") from None
-    except (LookupError, TypeError, AttributeError, RecursionError):
+    except LookupError, TypeError, AttributeError, RecursionError:
         raise ControlError(f"{label} is not a valid archive of an image: a manifest is malformed. {advice}") from None
 
 

@@ -126,7 +126,7 @@ def _images_in_list(reference: str) -> list[str]:
         digests = {
             each["digest"] for each in json.loads(_ask(PODMAN, "manifest", "inspect", "--", reference))["manifests"]
         }
-    except (LookupError, ControlError, ValueError, TypeError):
+    except LookupError, ControlError, ValueError, TypeError:
         return []
     listing = _ask(PODMAN, "images", "--all", "--no-trunc", "--format", "{{.Digest}} {{.ID}}")
     pairs = (line.partition(" ") for line in listing.splitlines())

@@ -7,13 +7,11 @@ import codecs
 import gzip
 import io
 import lzma
-import shutil
-import subprocess
 import tarfile
 import zlib
 from collections.abc import Callable, Iterator
+from compression import zstd
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 from typing import IO, Any
 
 from kairos_core import ControlError
@@ -31,7 +29,12 @@ MAX_RATIO = 100
 PIECE = 1 << 20
 """Bytes that are copied at once. Also more than the padding after the last entry of a tar file."""
 
-_DECOMPRESSORS: dict[bytes, Callable[[Any], Any]] = {GZIP_MAGIC: gzip.open, b"BZh": bz2.open, b"\xfd7zXZ\0": lzma.open}
+_DECOMPRESSORS: dict[bytes, Callable[[Any], Any]] = {
+    GZIP_MAGIC: gzip.open,
+    b"BZh": bz2.open,
+    b"\xfd7zXZ\0": lzma.open,
+    ZSTD_MAGIC: zstd.open,
+}
 _HEAD = max(map(len, _DECOMPRESSORS))
 
 
@@ -45,14 +48,14 @@ def seekable(file: IO[bytes]) -> Iterator[IO[bytes] | Spool]:
             "the archive is UTF-16 text, as `>` in Windows PowerShell writes it, and cannot be repaired. Push the "
             "image by its name, or save it with: docker save --output FILE"
         )
-    if is_at_start and not head.startswith((*_DECOMPRESSORS, ZSTD_MAGIC)):
+    if is_at_start and not head.startswith(tuple(_DECOMPRESSORS)):
         file.seek(0)
         yield file
         return
     with ExitStack() as stack:
         directory = stack.enter_context(scratch_directory())
         source = _Input(head, file)
-        content = stack.enter_context(_decompressed(head, source, directory))
+        content = stack.enter_context(_decompressed(head, source))
         copy = stack.enter_context((directory / "archive").open("w+b"))
         yield Spool(content, copy, lambda: ANY_RATIO + MAX_RATIO * source.count)
 
@@ -77,7 +80,7 @@ class Spool(io.IOBase):
     def tell(self) -> int:
         return self._position
 
-    def read(self, size: int) -> bytes:
+    def read(self, size: int) -> bytes:  # type: ignore[override]  # it must never read all
         # Reading ahead takes the end of a pipe too, so its writer does not fail with SIGPIPE.
         while self._size < self._position + size + PIECE and (piece := self._next_piece()):
             self._copy.seek(self._size)
@@ -92,7 +95,14 @@ class Spool(io.IOBase):
             raise tarfile.ReadError(f"it expands to more than {MAX_RATIO} times its size. Decompress it first")
         try:
             return self._content.read(PIECE)
-        except (OSError, EOFError, MemoryError, zlib.error, lzma.LZMAError) as error:  # xz states its need for memory
+        except (
+            OSError,
+            EOFError,
+            MemoryError,
+            zlib.error,
+            lzma.LZMAError,
+            zstd.ZstdError,
+        ) as error:  # xz states its need for memory
             raise tarfile.ReadError(f"cannot read it to its end ({error or 'out of memory'})") from None
 
 
@@ -115,25 +125,10 @@ class _Input(io.RawIOBase):
 
 
 @contextmanager
-def _decompressed(head: bytes, source: _Input, directory: Path) -> Iterator[IO[bytes]]:
+def _decompressed(head: bytes, source: _Input) -> Iterator[IO[bytes]]:
     with ExitStack() as stack:
         content: IO[bytes] = stack.enter_context(io.BufferedReader(source))
-        if head.startswith(ZSTD_MAGIC):
-            content = stack.enter_context(_run_zstd(content, directory / "compressed"))
         for magic, decompress in _DECOMPRESSORS.items():
             if head.startswith(magic):
                 content = stack.enter_context(decompress(content))
         yield content
-
-
-@contextmanager
-def _run_zstd(content: IO[bytes], path: Path) -> Iterator[IO[bytes]]:
-    """Python has zstd only from 3.14 on."""
-    if (program := shutil.which("zstd")) is None:
-        raise ControlError("the archive is compressed with zstd, which is not installed. Install it, and push again")
-    with path.open("wb") as file:
-        shutil.copyfileobj(content, file)
-    command = [program, "--decompress", "--stdout", str(path)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as process:
-        assert process.stdout is not None
-        yield process.stdout

@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field, fields
 from types import UnionType
-from typing import Any, TypeAlias, get_args, get_origin, get_type_hints
+from typing import Any, get_args, get_origin, get_type_hints
 
 from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.wireguard.spec import Timing
@@ -162,7 +162,7 @@ class Stats:
     """The endpoints from which peers receive this node's datagrams."""
 
 
-Message: TypeAlias = (
+type Message = (
     Configure
     | SetPeer
     | ForgetPeer
@@ -215,7 +215,7 @@ def decode(line: bytes) -> Message:
         if version == VERSION:
             message: Message = _typed(kind, document)
             return message
-    except (ValueError, TypeError, KeyError, AttributeError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, RecursionError:
         raise ValueError("invalid message between the agent and the VPN's data plane") from None
     shown = version if type(version) is int else "an invalid version"
     raise OtherVersion(f"expected data plane protocol version {VERSION}, got {shown}: restart the agent")

@@ -11,7 +11,6 @@ import struct
 from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TypeAlias
 
 from kairos_net_vpn.host.offloads import Offloads
 from kairos_net_vpn.peers.peer import Endpoint
@@ -19,7 +18,7 @@ from kairos_net_vpn.records.datagrams import MAX_PAYLOAD, MAX_SEGMENTS, SOL_UDP,
 from kairos_net_vpn.records.drops import VpnDrop
 
 UDP_GRO = 104
-AncillaryData: TypeAlias = list[tuple[int, int, bytes]]
+type AncillaryData = list[tuple[int, int, bytes]]
 _ANCILLARY = socket.CMSG_SPACE(4)
 _TOO_LARGE = frozenset({errno.EINVAL, errno.EMSGSIZE})
 """The errors of a send with UDP_SEGMENT whose datagrams are larger than the path MTU; newer kernels give the second. A

@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Collection, Mapping
 from ipaddress import IPv4Address, IPv6Address
-from typing import TypeAlias
 
 from kairos_core import Prefix, netlink
 from kairos_core.net.prefixes import is_within
 from kairos_sdk.kernel.reconciler import KernelReconciler
 from kairos_sdk.kernel.state import DesiredState
 
-Source: TypeAlias = IPv4Address | IPv6Address | None
+type Source = IPv4Address | IPv6Address | None
 """The preferred source address of a route; None lets the kernel choose."""
 
 PREVIOUS_ROUTES_KEPT = 30.0

@@ -34,7 +34,7 @@ class Endpoints:
             address = ipaddress.ip_address(host)
             scope = socket.if_nametoindex(zone) if zone else 0
             number = int(port)
-        except (ValueError, OSError):
+        except ValueError, OSError:
             return None
         if not 0 < number < 65536:
             return None

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
 from kairos_net_vpn.peers.peer import Peer, Session
 from kairos_net_vpn.records.bundle_template import BundleTemplate, with_frames
@@ -39,7 +39,7 @@ UDP_ADMISSION_FIELDS = struct.Struct("<14s5xB2x8s13x")
 length in the IP header."""
 _KINDS = frozenset({GSO_TCPV4, GSO_TCPV4 | GSO_ECN, GSO_UDP_L4})
 
-FlowKey: TypeAlias = tuple[int, tuple[bytes | int, ...]]
+type FlowKey = tuple[int, tuple[bytes | int, ...]]
 
 
 class HostFlow(NamedTuple):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
 
 from kairos_net_vpn.peers.path import Via
 from kairos_net_vpn.peers.path_selection import check_relay_target
@@ -35,9 +34,6 @@ duplicates that arrive over other paths."""
 PEER_HOSTS_LIFETIME = 1.0
 """Seconds between updates of the peers' hosts in the cookie checker. A peer that is added during a flood may wait this
 long for a cookie."""
-
-_Key = TypeVar("_Key")
-_Value = TypeVar("_Value")
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,7 +316,7 @@ class Handshakes:
         peer.wake = min(peer.wake, peer.forget_at)
 
 
-def _remember(recent: dict[_Key, _Value], key: _Key, value: _Value) -> None:
+def _remember[Key, Value](recent: dict[Key, Value], key: Key, value: Value) -> None:
     recent[key] = value
     if len(recent) > RECENT_INITIATIONS:
         del recent[next(iter(recent))]

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterable, Iterator
-from typing import TypeAlias
 
 from kairos_net_vpn.records.drops import Refused, VpnDrop
 from kairos_net_vpn.records.vnet import (
@@ -48,7 +47,7 @@ _PADDING_DIVISOR = 4
 system call can only carry datagrams of equal size. Raising it saves up to a quarter of the bytes in a burst of large
 packets."""
 
-FlowRun: TypeAlias = list[memoryview]
+type FlowRun = list[memoryview]
 """Consecutive frames of one UDP flow, all of one size but the last, which may be shorter; or any single frame."""
 
 MAX_MERGED = 64

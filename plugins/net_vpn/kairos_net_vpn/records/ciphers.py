@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeAlias
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import BLAKE2s
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-Cipher: TypeAlias = AESGCM | ChaCha20Poly1305
-Decrypt: TypeAlias = Callable[[bytes | bytearray | memoryview, memoryview, None, memoryview], int]
+type Cipher = AESGCM | ChaCha20Poly1305
+type Decrypt = Callable[[bytes | bytearray | memoryview, memoryview, None, memoryview], int]
 """The `decrypt_into` of a cipher. Arguments: nonce, ciphertext with tag, None, buffer for the plaintext."""
 
 

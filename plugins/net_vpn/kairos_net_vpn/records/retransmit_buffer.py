@@ -7,17 +7,14 @@ copied. A retransmitted datagram has the same bytes and the same nonce.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from kairos_net_vpn.records.datagrams import Buffer
 
 MAX_RECORDS = 64
 """Super-packets in the buffer: 4 MB, 10 ms at 3 Gbit/s. Raising it recovers losses on longer and faster paths."""
 
-B = TypeVar("B", bound=Buffer)
 
-
-class _SentRecord(Generic[B]):
+class _SentRecord[B: Buffer]:
     """A sent GSO packet that is kept for retransmission.
 
     `name` is the lookup key. `wire` holds the datagrams, of `size` bytes each, and lies inside `buffer`.
@@ -32,7 +29,7 @@ class _SentRecord(Generic[B]):
         self.size = 1
 
 
-class RetransmitBuffer(Generic[B]):
+class RetransmitBuffer[B: Buffer]:
     """A ring buffer of the most recently sent GSO packets, shared by all peers. `make` allocates a buffer.
 
     A record is named by our index of its session and the counter of its first group.

@@ -192,14 +192,13 @@ class DataPlaneSupervisor:
                 return None
             self._send(Ask())
             try:
-                # Not wait_for: before Python 3.12 it may lose a cancellation.
                 async with asyncio.timeout(ANSWER_TIMEOUT):
                     answer = messages.decode(await reader.readuntil(b"\n"))
             except TimeoutError:
                 _log.error("the VPN's data plane did not answer for %.0f s; restarting it", ANSWER_TIMEOUT)
                 _kill(process)
                 return None
-            except (EOFError, OSError, ValueError):  # the data plane exited, or its answer is malformed
+            except EOFError, OSError, ValueError:  # the data plane exited, or its answer is malformed
                 _kill(process)
                 return None
         if not isinstance(answer, Stats):
@@ -273,7 +272,7 @@ class DataPlaneSupervisor:
                 return
         except TimeoutError:
             reason = f"it was not ready within {START_TIMEOUT:.0f} s"
-        except (EOFError, OSError, ValueError):
+        except EOFError, OSError, ValueError:
             pass
         await self._stop()
         raise NetworkError(

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
-
-Option = TypeVar("Option")
 
 
 class Choices:
@@ -25,7 +22,7 @@ class Choices:
     def below(self, count: int) -> int:
         return int.from_bytes(self.octets(max(1, ((count - 1).bit_length() + 7) // 8))) % count
 
-    def pick(self, options: Sequence[Option]) -> Option:
+    def pick[Option](self, options: Sequence[Option]) -> Option:
         return options[self.below(len(options))]
 
     def chance(self) -> bool:

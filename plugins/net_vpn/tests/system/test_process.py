@@ -29,7 +29,7 @@ def runs(pid: int) -> bool:
     """Return True if a process is running. A zombie that has not been reaped yet does not count."""
     try:
         return fields(pid)["State"][0] not in "ZX"
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return False
 
 

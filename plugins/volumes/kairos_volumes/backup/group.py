@@ -5,14 +5,11 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Collection, Iterable
-from typing import Generic, TypeVar
 
 from kairos_volumes.backup.freeze import Freeze
 
-T = TypeVar("T")
 
-
-class Barrier(Generic[T]):
+class Barrier[T]:
     """Releases the waiting members when all have arrived or left, or when one has waited for `patience` seconds.
 
     Each member says whether its files are unchanged. All that are released together get the one result of `release`,

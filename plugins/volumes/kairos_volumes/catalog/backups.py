@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from kairos_sdk.text import format_size
 from kairos_volumes.record import Record
 
-Document: TypeAlias = Mapping[str, Any]
+type Document = Mapping[str, Any]
 
 
 class Backup(NamedTuple):

@@ -96,6 +96,6 @@ def _parse(listing: Mapping[str, Any]) -> dict[str, Owned]:
                 holders=tuple(report.get("holders", "").split()),
                 is_backed_up=is_wanted and bool(report.get("time")) and not (each.get("problem") or {}).get("is_wrong"),
             )
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         raise ProtocolError(Drop.MALFORMED, "the list of volumes") from None
     return volumes

@@ -78,7 +78,7 @@ class Contents:
                 damaged=frozenset(content["damaged"]),
                 obeyed=frozenset(content.get("obeyed", ())),
             )
-        except (ProtocolError, ValueError, TypeError, LookupError, AttributeError):
+        except ProtocolError, ValueError, TypeError, LookupError, AttributeError:
             raise OperationError("this version cannot read the copy's list of volumes. Upgrade Kairos") from None
 
 

@@ -77,7 +77,7 @@ def _messages(log: Path) -> Iterator[Mapping[str, Any]]:
         while line := file.readline(LONGEST_LINE):
             try:
                 message = json.loads(line.decode(errors="replace"))
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 message = None
             if isinstance(message, dict):
                 yield message

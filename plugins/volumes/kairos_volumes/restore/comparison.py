@@ -63,7 +63,7 @@ def _with_data(directory: Path, names: Iterable[str]) -> Iterator[tuple[str, os.
 
 
 def _names_below(directory: Path) -> Iterator[str]:
-    """Yield the relative path of everything but directories. `os.walk` fails for very deep ones before Python 3.12."""
+    """Yield the relative path of everything but directories."""
     waiting = [""]
     while waiting:
         parent = waiting.pop()

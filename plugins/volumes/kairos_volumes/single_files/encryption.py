@@ -6,8 +6,8 @@ Source: restic's manual, "References", "Keys, Encryption and MAC" and "Unpacked 
 from __future__ import annotations
 
 import json
-import sys
 from base64 import b64decode
+from compression import zstd
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,11 +15,6 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 from cryptography.hazmat.primitives.poly1305 import Poly1305
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 MAX_PLAIN = 1 << 28
 """Bytes of a decompressed part. The largest are the lists of directories, with about 400 bytes for each entry."""

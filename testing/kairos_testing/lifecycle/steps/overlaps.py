@@ -12,7 +12,6 @@ import asyncio
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import TypeVar
 
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
@@ -201,10 +200,7 @@ async def during_volume_move(world: World) -> None:
     world.fault = fault
 
 
-_Variant = TypeVar("_Variant")
-
-
-async def _choose(world: World, variants: Mapping[str, _Variant]) -> _Variant:
+async def _choose[Variant](world: World, variants: Mapping[str, Variant]) -> Variant:
     name = world.random.choice(list(variants))
     while name in ("move-master", "grow") and len(await world.masters()) > 1:
         name = world.random.choice(list(variants))

@@ -119,7 +119,8 @@ def _open_database(database: Any, *arguments: Any, **keywords: Any) -> sqlite3.C
         name = "file:" + resolve("/" + name.removeprefix("file:").lstrip("/"))
     elif name not in ("", ":memory:"):
         name = resolve(name)
-    connection: sqlite3.Connection = _connect(name, *arguments, **keywords | {"factory": _Database})
+    keywords["factory"] = _Database
+    connection: sqlite3.Connection = _connect(name, *arguments, **keywords)
     return connection
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import bz2
-import glob
 import logging
 import os
 import queue
@@ -40,7 +39,7 @@ def use_process(environment: dict[bytes, bytes], log_handlers: list[logging.Hand
 def leave_loop() -> Any:
     """Forget the running event loop and its task, and return them for `enter_loop`.
 
-    Python knows one loop for each real thread, not for each greenlet. From 3.14 on, that goes for the task too.
+    Python knows one loop and one task for each real thread, not for each greenlet.
     """
     loop = events._get_running_loop()
     if loop is None:
@@ -81,10 +80,6 @@ def replace_copies(monotonic: Callable[[], float], entropy: random.Random, lock:
         (bz2, "_builtin_open", open),
     ):
         setattr(owner, name, value)
-    if sys.version_info[:2] == (3, 13):
-        globber = vars(glob)["_StringGlobber"]
-        globber.lstat = staticmethod(os.lstat)
-        globber.scandir = staticmethod(os.scandir)
 
 
 class ReinitializedAtFork:

@@ -43,7 +43,7 @@ class _Libc:
         """Tell only when a directory was created."""
         try:
             nanoseconds = disks.created[os.stat(path).st_ino]
-        except (OSError, KeyError):
+        except OSError, KeyError:
             return -1
         struct.pack_into("I", result, 0, _STATX_BTIME)
         struct.pack_into("qI", result, _BTIME_OFFSET, *divmod(nanoseconds, 10**9))

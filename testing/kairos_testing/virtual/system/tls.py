@@ -105,7 +105,7 @@ def _validity(digest: bytes, authority: bytes) -> _Validity | None:
     try:
         certificate = _certificates[digest]
         certificate.verify_directly_issued_by(_certificates[authority])
-    except (KeyError, ValueError, InvalidSignature):
+    except KeyError, ValueError, InvalidSignature:
         return None
     lists = (each.value for each in certificate.extensions if isinstance(each.value, x509.SubjectAlternativeName))
     hosts = frozenset(str(each.value) for names in lists for each in names)
