@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800
 
 NEWEST_PYTHON = "3.15"
 LIBRARY = "regex"
-"""It has a wheel for each version of Python, so the laptop's cannot run on the machines."""
+"""It has a wheel for each version of Python."""
 
 JOB = """
 import asyncio

@@ -104,9 +104,15 @@ async def replace_master(site, old, new):
         if not any(each["name"] == old.name and not each["alive"] for each in machines):
             raise LabError(f"{old.name} is not shown as offline")
 
+    async def stays_possible():
+        """Another master's k3s exits if it loses its lease in etcd's election. Kairos then refuses, as it must."""
+        for _ in range(10):
+            await site.sh(f"kairos node replace {old.name} --with {new.name} --dry-run")
+            await asyncio.sleep(2)
+
     await old.power_off()
     await eventually(is_offline, 120)
-    await eventually(partial(site.sh, f"kairos node replace {old.name} --with {new.name} --dry-run"), 120)
+    await eventually(stays_possible, 180)
     await step(site, f"kairos node replace {old.name} --with {new.name} --yes")
 
     async def has_three_masters():
