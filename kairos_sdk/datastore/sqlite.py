@@ -67,7 +67,9 @@ def copy_for_restore(snapshot: Path, target: Path) -> int:
 @contextmanager
 def _open(path: Path, options: str) -> Iterator[sqlite3.Connection]:
     try:
-        with closing(sqlite3.connect(f"{path.absolute().as_uri()}?{options}", BUSY_TIMEOUT, uri=True)) as connection:
+        with closing(
+            sqlite3.connect(f"{path.absolute().as_uri()}?{options}", timeout=BUSY_TIMEOUT, uri=True)
+        ) as connection:
             yield connection
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
