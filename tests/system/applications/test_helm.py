@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.idling.commits import install_commit
 from kairos_testing.agents import Agent, Network, until
 from kairos_testing.images import REGISTRY, pull, web_application
 from kairos_testing.kubernetes import Kubectl, fetch_kubernetes
@@ -23,7 +24,6 @@ from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.kubernetes.tools import install_helm, install_podman
 from kairos_testing.lab import Lab, LabError
 from tests.system.applications.https_visitor import visiting
-from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos, logs_on_failure
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1800)]
@@ -251,9 +251,8 @@ async def check_host_passes_on(colleague, laptop):
     await until_page(laptop, HOST)
 
 
-async def test_a_cluster_of_0_3_0_keeps_its_name_certificate_and_image(forks, tmp_path, libraries):
-    wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
-    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+async def test_a_cluster_of_0_3_0_keeps_its_name_certificate_and_image(forks, tmp_path):
+    released = await asyncio.to_thread(install_commit, RELEASE, tmp_path / "release")
     async with Lab(forks=forks, containers=True) as lab, logs_on_failure(lab):
         node = await lab.add("node")
         old = await start_cluster(node, released)

@@ -5,11 +5,11 @@ import json
 
 import pytest
 
+from bench.idling.commits import install_commit
 from kairos_testing.agents import Agent, Network, until
 from kairos_testing.kubernetes import Kubectl
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab
-from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.engines import two_versions
 from tests.system.real_cluster import KEY, TIMEOUT, are_ready, kairos, logs_on_failure
 
@@ -36,10 +36,9 @@ async def start_cluster(node, network, distribution, sections, program="kairos")
 
 
 @pytest.mark.parametrize("release", RELEASES)
-async def test_a_released_backup_brings_its_version_of_kubernetes_back(forks, tmp_path, libraries, release):
+async def test_a_released_backup_brings_its_version_of_kubernetes_back(forks, tmp_path, release):
     older, newer = await two_versions()
-    wheels = await asyncio.to_thread(build_released_wheels, RELEASES[release], tmp_path / "release")
-    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+    released = await asyncio.to_thread(install_commit, RELEASES[release], tmp_path / "release")
     network = Network.new(1, operator=True)
     sections = older.sections(elects=False)
     # A restore needs the same settings of kubeadm. Those of the other engines name the release.

@@ -9,13 +9,13 @@ from collections import Counter
 
 import pytest
 
+from bench.idling.commits import install_commit
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.small_s3 import BUCKET, SmallS3
 from kairos_testing.volumes import fetch_restic
-from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.volumes.test_volumes import TIMEOUT, Cluster, directory_of
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
@@ -59,9 +59,8 @@ class Site(Cluster):
         return re.search(r"Backup (\w+)", await eventually(lambda: self.kairos(*command), TIMEOUT))[1]
 
 
-async def test_a_released_copy_restores_and_is_continued_without_a_second_upload(lab: Lab, tmp_path, libraries):
-    wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
-    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+async def test_a_released_copy_restores_and_is_continued_without_a_second_upload(lab: Lab, tmp_path):
+    released = await asyncio.to_thread(install_commit, RELEASE, tmp_path / "release")
     install_engine(lab)
     server = await SmallS3.start(await lab.add("provider"))
     server.add_key("KEYID", "hidden")

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 from release.tools import native_architecture
 
+from bench.idling.commits import runtime_of
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.fleets import KEY_FILE, LabFleet
 from kairos_testing.k3s import install_fake_k3s
@@ -29,14 +30,14 @@ SETTINGS = "k3s: {args: [--node-label=applied=yes]}\nk3s-agent: {args: [--node-l
 LAUNCHER = '#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/python" -BP -m kairos_core.cli "$@"\n'
 
 
-def pack(directory: Path, build: str, wheels: Path, libraries: Path) -> Path:
-    """Write an archive with the code of these wheels. Unlike a real one, it uses the tests' Python and libraries."""
-    tree, python = directory / "kairos", Path(sys.executable).resolve()
-    site = tree / f"lib/python3.{sys.version_info.minor}/site-packages"
+def pack(directory: Path, build: str, wheels: Path, interpreter: str, libraries: Path) -> Path:
+    """Write an archive with the code of these wheels. Unlike a real one, it uses this machine's Python and libraries."""
+    tree, python = directory / "kairos", Path(interpreter).resolve()
+    site = tree / f"lib/{python.name}/site-packages"
     for wheel in set(wheels.glob("kairos_*.whl")) - set(wheels.glob("kairos_testing-*.whl")):
         with zipfile.ZipFile(wheel) as files:
             files.extractall(site)
-    subprocess.run([sys.executable, "-m", "compileall", "-q", site], check=True)
+    subprocess.run([python, "-m", "compileall", "-q", site], check=True)
     (site / "libraries.pth").write_text(f"{libraries}\n")
     (tree / "BUILD").write_text(build)
     (tree / "pyvenv.cfg").write_text(f"home = {python.parent}\n")
@@ -57,9 +58,9 @@ def archives(tmp_path: Path, wheels: Path, released_wheels: Path, libraries: Pat
     """Archives of version 0.2.0, of the last release, and of the current code."""
     oldest = build_released_wheels(COMMITS["0.2.0"], tmp_path / "release")
     return (
-        pack(tmp_path / "old", "0.2.0-old", oldest, libraries),
-        pack(tmp_path / "last", "0.8.0-last", released_wheels, libraries),
-        pack(tmp_path / "new", "99.0.0-new", wheels, libraries),
+        pack(tmp_path / "old", "0.2.0-old", oldest, *runtime_of(COMMITS["0.2.0"])),
+        pack(tmp_path / "last", "0.8.0-last", released_wheels, *runtime_of(COMMITS["0.8.0"])),
+        pack(tmp_path / "new", "99.0.0-new", wheels, sys.executable, libraries),
     )
 
 

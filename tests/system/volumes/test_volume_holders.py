@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from bench.idling.commits import install_commit
 from kairos_testing.agents import Agent
 from kairos_testing.fleets import KEY_FILE
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from kairos_testing.volumes import fetch_restic
-from tests.system.conftest import build_released_wheels, make_venv
 from tests.system.volumes.test_volumes import TIMEOUT, Cluster, directory_of
 
 pytestmark = [pytest.mark.system, pytest.mark.timeout(900)]
@@ -123,11 +123,8 @@ async def replace_holder(cluster, old_holder):
 
 
 @pytest.mark.thorough
-async def test_backups_and_exports_of_0_3_0_restore_and_move_to_a_new_holder(
-    lab: Lab, tmp_path: Path, libraries: Path
-) -> None:
-    wheels = await asyncio.to_thread(build_released_wheels, RELEASE, tmp_path / "release")
-    released = str(await asyncio.to_thread(make_venv, tmp_path / "venv", wheels, libraries, "--no-deps") / "bin/kairos")
+async def test_backups_and_exports_of_0_3_0_restore_and_move_to_a_new_holder(lab: Lab, tmp_path: Path) -> None:
+    released = await asyncio.to_thread(install_commit, RELEASE, tmp_path / "release")
     cluster = await form_released_cluster(lab, released)
     await cluster.add_volume("db", cluster.nodes[1])
     first = await old_backup(cluster, released, "all are old")
