@@ -65,9 +65,8 @@ def install_commit(commit: str, directory: Path) -> str:
             (site / library.name).symlink_to(library)
     # Otherwise the agent would compile its modules, which costs memory and writes to the disk.
     subprocess.run([python, "-m", "compileall", "-q", *site.glob("kairos_*/")], check=True)
-    [module, function] = tomllib.loads((source / "pyproject.toml").read_text())["project"]["scripts"]["kairos"].split(
-        ":"
-    )
+    scripts = tomllib.loads((source / "pyproject.toml").read_text())["project"]["scripts"]
+    module, function = scripts["kairos"].split(":")
     program = home / "bin/kairos"
     program.write_text(f"#!{home}/bin/python\nfrom {module} import {function}\n{function}()\n")
     program.chmod(0o755)

@@ -62,7 +62,7 @@ class _BoundedTar(tarfile.TarFile):
             raise tarfile.ReadError("its headers are too large")
 
     def check_size(self, entry: tarfile.TarInfo) -> None:
-        if entry.size < 0:  # `tarfile` would step back, and read the same entry forever
+        if entry.size < 0:
             raise tarfile.ReadError("an entry has a negative size")
         if entry.offset_data + entry.size > self._limits.size:
             raise tarfile.ReadError(f"it is larger than {format_size(self._limits.size)}")
@@ -76,9 +76,10 @@ class _BoundedEntry(tarfile.TarInfo):
             tar.check_extension(self.size)
         else:
             tar.count_entry()
+            tar.check_size(self)
         try:
             entry: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
-        except ValueError:
+        except ValueError, tarfile.InvalidHeaderError:  # `tarfile` would take the second for the end of the file
             raise tarfile.ReadError("a header is malformed") from None
         tar.check_size(entry)  # a pax header may have replaced the size
         return entry

@@ -141,13 +141,13 @@ def test_a_plugin_command_selects_its_help_section(install: Any, suffix: str, he
 
 def test_help_imports_neither_the_commands_nor_their_dependencies() -> None:
     code = (
-        "import sys; from click.testing import CliRunner; from kairos_app.cli import kairos\n"
-        "assert CliRunner().invoke(kairos, ['--help']).exit_code == 0\n"
-        "assert CliRunner().invoke(kairos, ['help', '--all']).exit_code == 0\n"
-        "print(*sorted(sys.modules))"
+        "import sys; from kairos_app.cli import kairos\n"
+        "assert not kairos(['--help'], standalone_mode=False)\n"
+        "assert not kairos(['help', '--all'], standalone_mode=False)\n"
+        "print(*sorted(sys.modules), file=sys.stderr)"
     )
     loaded = set(
-        subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stdout.split()
+        subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True).stderr.split()
     )
     heavy = {"pydantic", "cryptography", "yaml", "zeroconf", "pyroute2", "starlette", "uvicorn", "asyncio"}
     assert not loaded & heavy

@@ -73,6 +73,7 @@ ODD = {
     "size": (header(size=1 << 30), "larger than 100.0 kB"),
     "size in pax": (header(pax={"GNU.sparse.realsize": str(1 << 50)}), "larger than"),
     "negative size": (header() + header(size=-512), "negative size|invalid"),
+    "negative size in pax": (header() + header(pax={"size": "-512"}), "negative size|malformed"),
     "old sparse": (header(kind=tarfile.GNUTYPE_SPARSE), "sparse"),
     "sparse 0.0": (header(pax={"GNU.sparse.size": "1"}), "sparse"),
     "sparse 0.1": (header(pax={"GNU.sparse.map": "0,0"}), "sparse"),

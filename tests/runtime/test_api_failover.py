@@ -41,6 +41,11 @@ async def stop(server: asyncio.Server) -> None:
     server.close()
 
 
+def abort(writer: asyncio.StreamWriter) -> None:
+    """Take the writer and not its transport, because a writer that nobody refers to closes its connection."""
+    writer.transport.abort()
+
+
 class Cluster:
     """A worker and two masters, which greet with their letter and then echo."""
 
@@ -67,7 +72,7 @@ class Cluster:
         address = address or self.failover.local_address(self.view, self.decision)
         assert address is not None
         reader, writer = await asyncio.open_connection(address.host, address.port)
-        self._stack.callback(writer.transport.abort)
+        self._stack.callback(abort, writer)
         return await reader.read(1), (reader, writer)
 
     async def declare_dead(self, peer: PeerId) -> None:
@@ -86,7 +91,7 @@ class Cluster:
 
     async def _listen(self, host: str, letter: bytes) -> asyncio.Server:
         async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-            self._stack.callback(writer.transport.abort)
+            self._stack.callback(abort, writer)
             with contextlib.suppress(OSError), contextlib.closing(writer):
                 writer.write(letter)
                 while data := await reader.read(1 << 16):

@@ -31,7 +31,7 @@ LAUNCHER = '#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/python" -BP -m kai
 
 
 def pack(directory: Path, build: str, wheels: Path, interpreter: str, libraries: Path) -> Path:
-    """Write an archive with the code of these wheels. Unlike a real one, it uses this machine's Python and libraries."""
+    """Write an archive with the code of these wheels. Unlike a real one, it uses a local Python and its libraries."""
     tree, python = directory / "kairos", Path(interpreter).resolve()
     site = tree / f"lib/{python.name}/site-packages"
     for wheel in set(wheels.glob("kairos_*.whl")) - set(wheels.glob("kairos_testing-*.whl")):
