@@ -191,7 +191,8 @@ class ProbeClient:
         """Close the shared connections that are not in use."""
         for idle in self._idle.values():
             while idle:
-                idle.pop()[1].transport.abort()
+                _, writer = idle.pop()
+                writer.transport.abort()
 
     async def _request(self, probe: Probe, method: str, scheme: str) -> Outcome | None:
         for destination in destinations(probe, scheme, self.nodes):

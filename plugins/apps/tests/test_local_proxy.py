@@ -84,7 +84,7 @@ class Cluster(Connector):
 
     async def send(self, request: str) -> Streams:
         reader, writer = await asyncio.open_connection("127.0.0.1", self.proxy.port)
-        self.stack.callback(writer.transport.abort)
+        self.stack.callback(writer.close)
         writer.write(request.encode())
         return reader, writer
 

@@ -197,7 +197,7 @@ async def test_only_the_gateway_may_answer_the_search_but_from_any_port(router, 
 
 @pytest.mark.parametrize(
     ("page", "reason"),
-    [("<a", "is invalid"), ('<!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>', "EntitiesForbidden"), (" " * 300_000, "large")],
+    [("<a", "is invalid"), ('<!DOCTYPE a [<!ENTITY b "c">]><a>&b;</a>', "is invalid"), (" " * 300_000, "large")],
     ids=["cut", "entities", "large"],
 )
 async def test_a_bad_description_is_a_refusal(router, page, reason):

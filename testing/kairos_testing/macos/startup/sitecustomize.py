@@ -88,6 +88,7 @@ def _imitate() -> None:
     setattr(socket.socket, "getsockopt", _getsockopt)  # noqa: B010 - mypy forbids the assignment
     machine = os.uname_result(("Darwin", *os.uname()[1:]))
     vars(os)["uname"] = lambda: machine
+    vars(os)["process_cpu_count"] = os.cpu_count  # the version for Linux needs `sched_getaffinity`
     vars(os)["stat"] = _stat
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
         functions.add(_stat)
