@@ -19,6 +19,7 @@ from kairos_app.cli.output import make_stdout_private, print_json
 from kairos_app.cli.progress import Progress, duration_option, timeout_option
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET, UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
+from kairos_core.system.files import is_present
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
 
@@ -253,7 +254,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
 
     def read(path: Path) -> str:
         try:
-            return read_text_file(path, _MAX_FILE) if path.exists() else ""
+            return read_text_file(path, _MAX_FILE) if is_present(path) else ""
         except ConfigError as error:
             raise UnusableFileError(f"{error} It was not changed.") from error
 
@@ -264,12 +265,12 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
             # kubectl joins these files, and the first entry of a name hides the others.
             for other in set(listed) - {target}:
                 require_free_name(read(other), kubeconfig, name)
-        if target.exists() and not target.is_file():
+        if is_present(target) and not target.is_file():
             raise UnusableFileError(f"{target} is not a regular file, and was not changed. Name another with --file.")
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with _locked(target):
             existing = read(target)
-            status = target.stat() if target.exists() else None
+            status = target.stat() if is_present(target) else None
             merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
             if existing and merged != existing:
                 previous = target.with_name(f".{target.name}.before-kairos")

@@ -20,6 +20,7 @@ from typing import Any
 from kairos_app.install.versions import build_of, running_tree
 from kairos_core.registry.builtin_names import EARLY_PLUGINS, OWN_PLUGINS
 from kairos_core.registry.loader import GROUP, plain
+from kairos_core.system.files import is_present
 from kairos_core.version import version_numbers
 
 PACKAGES = "lib/python3/dist-packages"
@@ -110,4 +111,4 @@ def omitted_plugins(tree: Path) -> set[str]:
 
 def read_names(file: Path) -> set[str]:
     """Return the names in OMITTED, WITH or WITHOUT. A missing file has none."""
-    return set(file.read_text().split()) if file.exists() else set()
+    return set(file.read_text().split()) if is_present(file) else set()

@@ -18,6 +18,7 @@ from kairos_app.install.definition import (
 from kairos_app.install.init_system import Init, installed_init, running_init
 from kairos_app.install.installed_files import ServiceFiles
 from kairos_core.errors import ServiceError
+from kairos_core.system.files import is_present
 
 OWED = "/run/{}.restart"
 """The marker file for a pending restart: the service was started from older files than those on disk. It survives an
@@ -66,7 +67,7 @@ class Installation:
 
     def restart_if_required(self) -> bool:
         """Restart a running service that needs a restart, and return whether it did. Raises ServiceError."""
-        return self._is_live and self._mark.exists() and self._init.is_running() and bool(self._start())
+        return self._is_live and is_present(self._mark) and self._init.is_running() and bool(self._start())
 
     def install(self, service: AgentService | RelayService, *, now: bool) -> Outcome:
         """Write the service files. If `now` is set, also (re)start the service. Idempotent. Raises ServiceError."""
@@ -78,7 +79,7 @@ class Installation:
         if stale and self._is_live:
             self._init.reload()
         started = self._start() if now and self._is_live else ""
-        return Outcome(tuple(str(self._disk.path(part.path)) for part in stale), started, self._mark.exists())
+        return Outcome(tuple(str(self._disk.path(part.path)) for part in stale), started, is_present(self._mark))
 
     def uninstall(self, *, purge: bool) -> list[str]:
         """Stop and remove the service; return the steps done. Idempotent. Raises ServiceError.
@@ -101,7 +102,7 @@ class Installation:
         return [f"stopped the {self._init.program}"]
 
     def _start(self) -> str:
-        is_pending = self._mark.exists()
+        is_pending = is_present(self._mark)
         was_running = self._init.is_running()
         self._init.start(afresh=is_pending)
         self._mark.unlink(missing_ok=True)

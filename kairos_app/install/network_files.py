@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from kairos_core.errors import ConfigError
 from kairos_core.host.damaged_files import is_lines, is_whole, keep_copy, read_copy, read_intact
 from kairos_core.host.files import APPLIED_SETTINGS, write_whole
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -48,8 +48,8 @@ def with_applied(documents: Sequence[tuple[str, str]], state: Path = Path("/var/
     """
     current = state / APPLIED_SETTINGS
     with suppress(PermissionError):  # only root can look into the state directory
-        if documents and (current.exists() or (state / _ASIDE).exists()) and (name := _named_by(documents)):
-            is_current = files_network(state, name) == name and current.exists()
+        if documents and (is_present(current) or is_present(state / _ASIDE)) and (name := _named_by(documents)):
+            is_current = files_network(state, name) == name and is_present(current)
             file = current if is_current else state / _ASIDE / name / APPLIED_SETTINGS
             if (content := _read_applied(file)) is not None:
                 return [*documents, (str(current), content.decode(errors="replace"))]
@@ -76,7 +76,7 @@ def files_network(state: Path, configured: str) -> str:
             return name
     markers = sorted(state.glob(f"{_VOTER}*"), key=lambda marker: marker.stat().st_mtime)
     known = [marker.name.removeprefix(_VOTER) for marker in markers]
-    has_moved = known and configured not in known and (state / APPLIED_SETTINGS).exists()
+    has_moved = known and configured not in known and is_present(state / APPLIED_SETTINGS)
     return known[-1] if has_moved else configured
 
 
@@ -90,7 +90,7 @@ def enter_network(state: Path, name: str) -> None:
     if before != name:
         _move(state, state / _ASIDE / before)
         write_whole(record, f"{name}\n".encode())
-    elif not record.exists():
+    elif not is_present(record):
         with suppress(OSError):  # a full disk must not stop an agent that stays in its network
             write_whole(record, f"{name}\n".encode())
     _move(state / _ASIDE / name, state)
@@ -99,7 +99,7 @@ def enter_network(state: Path, name: str) -> None:
 
 
 def _move(source: Path, target: Path) -> None:
-    if present := [name for name in FILES if (source / name).exists()]:
+    if present := [name for name in FILES if is_present(source / name)]:
         target.mkdir(mode=0o700, parents=True, exist_ok=True)
         sync_to_disk(target.parent)
         for name in present:

@@ -49,7 +49,7 @@ from kairos_core.ledger.entry import pack, unpack
 from kairos_core.model import PeerId
 from kairos_core.runtime.last_lease import LastLease
 from kairos_core.settings import SecretStr
-from kairos_core.system.files import lock, open_private
+from kairos_core.system.files import is_present, lock, open_private
 from kairos_core.system.trees import delete_trees, explain_failure
 
 logger = logging.getLogger(__name__)
@@ -181,7 +181,7 @@ def left_mark(path: Path) -> Path:
 
 def has_left(path: Path) -> bool:
     """Return True if the machine with this state directory has left its network permanently."""
-    return (path / _LEFT).exists()
+    return is_present(path / _LEFT)
 
 
 def come_back(path: Path) -> bool:
@@ -221,13 +221,13 @@ class ElectionFile:
         recovery. Raises StoreError.
         """
         try:
-            is_lost = self._marker.exists() or self._file.exists()
+            is_lost = is_present(self._marker) or is_present(self._file)
             try:
                 durable = _decode(read_json(self._file))
                 keep_copy(self._file, _lasting(durable))
             except FileNotFoundError:
                 durable = self._begin(is_lost=is_lost)
-            if not self._marker.exists():  # after the file: a crash in between is a first start, not a loss
+            if not is_present(self._marker):  # after the file: a crash in between is a first start, not a loss
                 write_whole(self._marker, b"")
             return durable
         except (ValueError, KeyError, TypeError, ProtocolError) as error:
@@ -313,7 +313,7 @@ def _lock(path: Path) -> int:
     try:
         handle = open_private(path / _LOCK, os.O_RDWR | os.O_CREAT)
     except OSError as error:
-        if error.errno != errno.EROFS or not (path / _LOCK).exists():
+        if error.errno != errno.EROFS or not is_present(path / _LOCK):
             raise
         handle = open_private(path / _LOCK, os.O_RDONLY)  # the agent must start, to report that its disk has failed
     try:

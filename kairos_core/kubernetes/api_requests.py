@@ -142,7 +142,7 @@ def _request(request: str, fields: Mapping[str, object], body: str) -> Request:
 @lru_cache(maxsize=8)
 def _context(credentials: Credentials) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=credentials.authority)
-    # Kubernetes CA certificates lack extensions that OpenSSL's strict mode (the default since Python 3.13) requires.
+    # Kubernetes CA certificates lack extensions that OpenSSL's strict mode, Python's default, requires.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     if credentials.client:
         load_certificate(context, credentials.client.encode())

@@ -25,6 +25,18 @@ _CANNOT_SYNC = (errno.EINVAL, errno.ENOTSUP, errno.ENOENT)
 """The errors with which SMB shares refuse to sync a directory."""
 
 
+def is_present(path: Path) -> bool:
+    """Return True if the path exists. Use this where a missing file leads to a decision about data.
+
+    `Path.exists` also returns False if the disk fails, or if access is denied. This raises the error instead.
+    """
+    try:
+        path.stat()
+    except FileNotFoundError, NotADirectoryError:
+        return False
+    return True
+
+
 def make_private(path: str | Path) -> None:
     """Let only the owner use a file or directory. Windows ignores modes, so there it gets an access control list."""
     if sys.platform == "win32":

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.objects import ClusterObjects
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.datastore.operations import finish_in_thread
 
 UID_FILE = "kairos-cluster-uid"
@@ -45,6 +45,6 @@ def saved_uid(keys: Path) -> str:
 
 
 def _save(file: Path, uid: str) -> None:
-    if not file.exists() or file.read_bytes() != uid.encode():
+    if not is_present(file) or file.read_bytes() != uid.encode():
         file.write_text(uid)
         sync_to_disk(file, file.parent)

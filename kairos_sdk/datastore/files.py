@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.datastore import EXTERNAL, Snapshot
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.datastore import etcd, external, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.files import file_digest
@@ -116,7 +116,7 @@ class SnapshotFiles:
 
     def read(self, name: str) -> bytes:
         """Return the content of a small file, or b"" if the snapshot does not have it."""
-        return self._path(name).read_bytes() if self._path(name).exists() else b""
+        return self._path(name).read_bytes() if is_present(self._path(name)) else b""
 
     def require(self, names: Iterable[str]) -> None:
         """Raise ValueError unless the snapshot has these small files."""
@@ -189,7 +189,7 @@ def check_restore_space(directory: Path, size: int) -> None:
 
 
 def _check_space(directory: Path, size: int) -> None:
-    existing = next(path for path in (directory, *directory.parents) if path.exists())
+    existing = next(path for path in (directory, *directory.parents) if is_present(path))
     needed = size + SPARE_SPACE
     free = shutil.disk_usage(existing).free
     if free < needed:

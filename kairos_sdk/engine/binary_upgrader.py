@@ -19,7 +19,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_core.version import is_older, release_order, version_numbers
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.etcd_versions import etcd_step_problem
@@ -156,7 +156,7 @@ class BinaryUpgrader(Upgrader):
 
     def _os_program(self) -> Path | None:
         program = self.disk.path(f"{_OS_BINARIES}/{self.programs[0]}")
-        return program if is_kairos_os(self.disk.root) and program.exists() else None
+        return program if is_kairos_os(self.disk.root) and is_present(program) else None
 
     def has_etcd(self) -> bool:
         data = self.disk.state().data_directory
@@ -304,7 +304,7 @@ class BinaryUpgrader(Upgrader):
             copy = self.staged(version, name)
         except EngineError:
             return ""
-        if path and not copy.exists():
+        if path and not is_present(copy):
             await finish_in_thread(_copy_whole, Path(path), copy, 0o755)
         # A tool that overwrites the installed binary in place also changes the stored version, which is a hard link.
         for stored in self._binaries.glob(f"*/{name}"):
@@ -313,7 +313,7 @@ class BinaryUpgrader(Upgrader):
         return version
 
     def _sources(self, version: str) -> dict[str, Path]:
-        sources = {name: path for name in self.programs if (path := self.staged(version, name)).exists()}
+        sources = {name: path for name in self.programs if is_present(path := self.staged(version, name))}
         if missing := [name for name in self.programs if name not in (*sources, *self.clients)]:
             raise EngineError(f"this machine has no copy of {missing[0]} {version}.")
         return sources
@@ -324,7 +324,7 @@ class BinaryUpgrader(Upgrader):
         own = self.disk.state().program
         for name in set(sources) - set(record.programs):
             path = f"{BINARIES}/{name}"
-            if self.disk.path(path).exists() and own not in (path, str(self.disk.path(path))):
+            if is_present(self.disk.path(path)) and own not in (path, str(self.disk.path(path))):
                 self.disk.keep_aside(path)
         installed = dict.fromkeys((*record.programs, *sources))
         names = tuple(name for name in installed if not own.endswith(f"{BINARIES}/{name}"))
@@ -332,7 +332,7 @@ class BinaryUpgrader(Upgrader):
         self.disk.write(File(self._file, json.dumps(asdict(record))))
         for name, source in sources.items():
             target = self.disk.path(f"{BINARIES}/{name}")
-            if not (target.exists() and target.samefile(source)):
+            if not (is_present(target) and target.samefile(source)):
                 self.disk.remember(running="")  # the next apply restarts the service
                 _link_over(source, target)
 

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from kairos_core.errors import EngineError
 from kairos_core.model import Command, Finding, FindingKind, Remedy, Severity
+from kairos_core.system.files import is_present
 from kairos_sdk.host.fstab import FstabEntry, entries_above, escaped, is_mounted
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
@@ -107,7 +108,11 @@ class DataMounts:
 def require_unmoved(disk: Disk, data_directory: str, database: str) -> None:
     """Raise EngineError if a master's `database`, a relative path, is still in the previous data directory."""
     before = disk.state().data_directory
-    if before and disk.path(f"{before}/{database}").exists() and not disk.path(f"{data_directory}/{database}").exists():
+    if (
+        before
+        and is_present(disk.path(f"{before}/{database}"))
+        and not is_present(disk.path(f"{data_directory}/{database}"))
+    ):
         raise EngineError(
             f"the data directory is now set to {data_directory}, but the cluster's data is in {before}. Set it back, "
             "or run kairos engine stop and move that directory"

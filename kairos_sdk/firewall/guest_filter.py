@@ -19,6 +19,7 @@ from kairos_core.model import Finding, FindingKind, Severity
 from kairos_core.net.guest_access import INTERNET, NODES, AccessRule, GuestAccess
 from kairos_core.net.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.net.vpn_settings import VpnSettings
+from kairos_core.system.files import is_present
 from kairos_sdk.firewall.rules import INSTALL_NFT
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import delete_table
@@ -73,7 +74,7 @@ class GuestFilter:
         self._kernel = kernel or KernelReconciler()
         self._error = ""
         self.table = f"inet {self._file.name}"
-        self.is_in_use = self._file.exists()
+        self.is_in_use = is_present(self._file)
         """Whether the nftables table may be in the kernel. An earlier agent process may have loaded it."""
 
     def blocked(self, guests: Mapping[bytes, FilteredGuest]) -> set[bytes]:
@@ -128,7 +129,7 @@ class GuestFilter:
     async def _apply(self, guests: Collection[FilteredGuest]) -> str:
         """Load or delete the nftables table that filters WireGuard clients. Return why it is not loaded, or ""."""
         script = self._make_script(guests) if guests else ""
-        if script and (not self._file.exists() or self._file.read_text() != script):
+        if script and (not is_present(self._file) or self._file.read_text() != script):
             self._file.touch(0o600)
             self._file.write_text(script)
         self._kernel.want("guests", DesiredState(tables={self.table: script} if script else {}))

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from kairos_core.host.vxlan import vxlan_devices
 from kairos_core.model import Command, Finding, Remedy, Severity
+from kairos_core.system.files import is_present
 from kairos_sdk.firewall.port_filter import MARKER
 from kairos_sdk.firewall.rules import TUNNEL_PORTS
 from kairos_sdk.host.files import read_or_empty, write_file
@@ -30,7 +31,7 @@ class OpenTunnels:
 
     def __init__(self, state: Path, vpn: str) -> None:
         self._file = state / KEPT_OPEN
-        self._had_firewall = (state / MARKER).exists()
+        self._had_firewall = is_present(state / MARKER)
         self._vpn = vpn
         self._outside: dict[int, str] = {}  # the interface that carries each port's tunnel
         self._kept: set[int] = set()
@@ -39,7 +40,7 @@ class OpenTunnels:
         """Return the ports to leave open now. Raises OSError."""
         known = [each for each in vxlan_devices() if each.port in TUNNEL_PORTS and each.underlay]
         self._outside = {each.port: each.underlay for each in known if each.underlay != self._vpn}
-        if self._file.exists():
+        if is_present(self._file):
             listed = read_or_empty(self._file).split()
             self._kept = {port for port in TUNNEL_PORTS if str(port) in listed}
         else:

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree, delete_trees
 
@@ -84,12 +84,12 @@ class DataDirectory:
     @property
     def is_being_replaced(self) -> bool:
         """True from `begin_replacement` until the end of `undo_replacement`, or until `end_replacement`."""
-        return self._moving.exists() or self._previous.exists()
+        return is_present(self._moving) or is_present(self._previous)
 
     @property
     def has_new_data(self) -> bool:
         """True if `undo_replacement` would delete the present content."""
-        return self._previous.exists()
+        return is_present(self._previous)
 
     def begin_replacement(self) -> None:
         """Set the content aside, until the replacement is ended or undone."""
@@ -114,13 +114,13 @@ class DataDirectory:
         if not self.is_being_replaced:
             return
         self._path.mkdir(mode=0o700, exist_ok=True)
-        if self._previous.exists():
+        if is_present(self._previous):
             self.clear()
             self.sync()
             self._previous.rename(self._moving)
             sync_to_disk(self._path.parent)
         for directory in self._disks():
-            if (aside := self._aside(directory, self._moving)).exists():
+            if is_present(aside := self._aside(directory, self._moving)):
                 move_content(aside, directory)
         move_content(self._moving, self._path)
 
@@ -139,7 +139,7 @@ class DataDirectory:
     def _keep_previous(self, name: Path) -> None:
         """The last step of a replacement. If it was interrupted, the next change makes up for it."""
         for directory in self._disks():
-            if (aside := self._aside(directory, name)).exists():
+            if is_present(aside := self._aside(directory, name)):
                 aside.rename(self._link(directory, name))
                 sync_to_disk(directory)
 
@@ -174,7 +174,7 @@ class DataDirectory:
 
     def _content(self) -> dict[Path, list[Path]]:
         """Return what is to be moved, by the real path of the directory on whose disk it is."""
-        for link in (each for each in self._own if each.is_symlink() and not each.exists()):
+        for link in (each for each in self._own if each.is_symlink() and not is_present(each)):
             raise OSError(errno.ENOENT, "the target of this link is missing", str(link))
         kept = set(map(_real, self._kept)) - set(map(_real, self._own))
         staying = {*self._immovable(), *kept, _real(self._path.parent)}

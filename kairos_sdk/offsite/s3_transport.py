@@ -166,7 +166,7 @@ def _connections(destination: Destination) -> urllib3.PoolManager:
 
 
 def _private_context(ca: str) -> ssl.SSLContext:
-    # Unlike the default context of Python 3.13, this accepts a home-made CA without the extensions of RFC 5280.
+    # Unlike Python's default context, this accepts a home-made CA without the extensions of RFC 5280.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     try:

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any
 
-from kairos_core.system.files import commit
+from kairos_core.system.files import commit, is_present
 from kairos_sdk.errors import OperationError, OutageError, disk_errors
 from kairos_sdk.host.files import file_digest, make_directory, private
 from kairos_sdk.offsite.backend import Backend
@@ -132,7 +132,7 @@ class Worker:
 
     def _resume(self, name: str, draft: Path, size: int, digest: str) -> bool:
         """Complete the draft of an interrupted download. Return False if there is none, or it is of no use."""
-        offset = draft.stat().st_size if draft.exists() else 0
+        offset = draft.stat().st_size if is_present(draft) else 0
         if not 0 < offset < size:
             return False
         self._pacer.start(size, offset)

@@ -20,6 +20,7 @@ from typing import Any
 
 from kairos_core.errors import EngineError
 from kairos_core.host.damaged_files import is_json, keep_copy, read_intact, read_json
+from kairos_core.system.files import is_present
 from kairos_sdk.host.files import read_or_empty, replacing
 from kairos_sdk.service.definition import MARK, File, Home, log_file
 from kairos_sdk.service.environment import parse_environment
@@ -207,7 +208,7 @@ class Disk:
 
     def _set_aside(self, name: str) -> None:
         path = self.path(name)
-        if path.exists() and MARK not in read_or_empty(path):  # if the record was lost, it lacks Kairos' own files
+        if is_present(path) and MARK not in read_or_empty(path):  # if the record was lost, it lacks Kairos' own files
             path.rename(aside_path(path))
 
     def write(self, file: File) -> None:
@@ -257,7 +258,7 @@ def aside_path(path: Path) -> Path:
 def remove_and_restore(path: Path) -> bool:
     """Remove a file and restore its backup; return True if there was a backup. Raises OSError."""
     path.unlink(missing_ok=True)
-    if not aside_path(path).exists():
+    if not is_present(aside_path(path)):
         return False
     aside_path(path).rename(path)
     return True

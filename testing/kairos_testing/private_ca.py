@@ -15,7 +15,7 @@ _DAY = datetime.timedelta(days=1)
 
 @dataclass(frozen=True, slots=True)
 class PrivateCa:
-    """A CA that Go and curl accept. Python 3.13 rejects it by default: it lacks extensions that RFC 5280 demands."""
+    """A CA that Go and curl accept. Python rejects it by default: it lacks extensions that RFC 5280 demands."""
 
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey = field(repr=False)

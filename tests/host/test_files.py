@@ -7,6 +7,17 @@ import pytest
 
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
+from kairos_core.system.files import is_present
+
+
+def test_a_file_that_cannot_be_examined_does_not_count_as_missing(tmp_path: Path) -> None:
+    (tmp_path / "file").touch()
+    assert is_present(tmp_path / "file")
+    assert not is_present(tmp_path / "missing")
+    assert not is_present(tmp_path / "file/below")
+    (tmp_path / "loop").symlink_to("loop")
+    with pytest.raises(OSError, match="levels of symbolic links"):
+        is_present(tmp_path / "loop")
 
 
 def test_configuration_files_in_a_directory_are_read_in_name_order(tmp_path: Path) -> None:

@@ -19,6 +19,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_core.errors import ControlError
+from kairos_core.system.files import is_present
 
 if TYPE_CHECKING:
     from kairos_app.api.status import MachineDocument, StatusDocument
@@ -116,7 +117,7 @@ def _peer(api: str | None) -> str:
     try:
         return str(ApiClient(api).status()["me"]["peer"])
     except ControlError as error:
-        if api or not (STATE_DIRECTORY / "identity").exists():
+        if api or not is_present(STATE_DIRECTORY / "identity"):
             raise
         try:
             return _stored_peer(STATE_DIRECTORY)

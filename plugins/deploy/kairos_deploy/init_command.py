@@ -22,6 +22,7 @@ from kairos_app.cli.sudo import shell_program
 from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
 from kairos_core import ConfigError
 from kairos_core.interfaces.extension import ClusterFileRequest
+from kairos_core.system.files import is_present
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
@@ -215,7 +216,7 @@ def _suggest_install(path: Path) -> None:
 
 def _require_free(path: Path, *, may_ask: bool) -> None:
     """Raise ConfigError if the file exists, unless the user lets it be set aside."""
-    if path.exists() and not (may_ask and ask(f"{path} exists. Is its cluster lost, so that it can be set aside?")):
+    if is_present(path) and not (may_ask and ask(f"{path} exists. Is its cluster lost, so that it can be set aside?")):
         raise ConfigError(
             f"{path} exists, and was not changed. If its cluster is lost, move the file away. To keep both clusters, "
             "as for a drill, add --cluster NAME. Or name a new file with --config."
@@ -224,7 +225,7 @@ def _require_free(path: Path, *, may_ask: bool) -> None:
 
 def _set_aside(path: Path) -> None:
     names = (path.with_name(f"{path.name}.old-{number}") for number in itertools.count(1))
-    target = next(each for each in names if not each.exists())
+    target = next(each for each in names if not is_present(each))
     try:
         path.rename(target)
     except OSError as error:
@@ -263,7 +264,7 @@ def _save_fetched(
 ) -> None:
     """Save the file from an outside copy, and print the next steps. Raises KairosError."""
     path = config.path
-    if path.exists():
+    if is_present(path):
         _set_aside(path)
     config.save()
     click.echo(f"Wrote {path}. Keep it secret: it contains the network token.", err=True)

@@ -26,6 +26,7 @@ from kairos_core import (
     with_server,
 )
 from kairos_core.interfaces.cluster_settings import ClusterSettings
+from kairos_core.system.files import is_present
 from kairos_engine_k0s.balancer import lacks_balancer, would_start_balancer
 from kairos_engine_k0s.binary import (
     MISSING,
@@ -325,7 +326,7 @@ class K0sEngine(Engine):
     def etcd_credentials(self) -> Sequence[Path] | None:
         data = self._disk.path(self._disk.state().data_directory or "/")
         files = [data / "pki" / n for n in ("etcd/ca.crt", "apiserver-etcd-client.crt", "apiserver-etcd-client.key")]
-        return files if (data / "etcd/member").exists() and files[1].exists() else None
+        return files if is_present(data / "etcd/member") and is_present(files[1]) else None
 
     def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]] | None:
         """k0s writes the worker profile into the kubelet's configuration file, whose place depends on the release."""
@@ -403,7 +404,7 @@ class K0sEngine(Engine):
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd", OWN):
             _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
-        if self._disk.path(f"{data_directory}/pki/ca.key").exists():
+        if is_present(self._disk.path(f"{data_directory}/pki/ca.key")):
             authority = self._disk.read(f"{data_directory}/pki/ca.crt") or ""
             self._disk.retire(f"{data_directory}/pki", OWN)
             self._disk.write(File(f"{data_directory}/pki/ca.crt", authority, 0o644))  # the kubelet needs it

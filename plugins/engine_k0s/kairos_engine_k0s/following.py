@@ -5,6 +5,7 @@ from __future__ import annotations
 from urllib.parse import urlsplit
 
 from kairos_core import EngineError, NodePlan, with_server
+from kairos_core.system.files import is_present
 from kairos_engine_k0s.launch import ADMIN, HOME, KUBELET_CONFIG, Launch
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -20,7 +21,7 @@ def moved_kubeconfig(disk: Disk, launch: Launch, plan: NodePlan) -> File | None:
     A controller that has its data is left alone, since a restart would stop its API server.
     """
     host = urlsplit(plan.join.server).hostname if plan.join else None
-    has_data = not launch.spec.has_etcd or disk.path(f"{launch.data_directory}/etcd/member").exists()
+    has_data = not launch.spec.has_etcd or is_present(disk.path(f"{launch.data_directory}/etcd/member"))
     if not host or launch.token is None or (launch.is_controller and has_data):
         return None
     is_new = disk.read(launch.token.path) not in (None, launch.token.content)  # the token names the master too
@@ -51,7 +52,7 @@ async def restart_kube_proxy(disk: Disk, program: str, launch: Launch, plan: Nod
 
     kube-proxy reads the address only at its start. Services keep working while it restarts.
     """
-    if not disk.path(RESTORED).exists():
+    if not is_present(disk.path(RESTORED)):
         return
     kubectl = (
         program,

@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from kairos_core import EngineError
+from kairos_core.system.files import is_present
 from kairos_engine_k0s.configuration import parse_ranges
 from kairos_engine_k0s.launch import KUBELET_CONFIG, Launch
 from kairos_sdk.host.blocking import finish_in_thread
@@ -63,7 +64,7 @@ def former_subnet_advice(disk: Disk, assigned: Sequence[str], *, has_vpn: bool) 
 
 async def _remove_pod_network(disk: Disk, launch: Launch) -> None:
     """Otherwise new pods would get addresses from the old subnet, which may now be that of another node."""
-    if not disk.path(CNI_CONFIG).exists():
+    if not is_present(disk.path(CNI_CONFIG)):
         return
     if disk.root == Path("/"):
         try:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from urllib.parse import urlsplit
 
 from kairos_core import EngineError, NodePlan
+from kairos_core.system.files import is_present
 from kairos_engine_k0s.issuer import TOKENS, saved_tokens
 from kairos_engine_k0s.launch import KUBELET_CONFIG, TOKEN, Launch
 from kairos_engine_k0s.tokens import authority_in, authority_of, token_for, with_host
@@ -35,7 +36,7 @@ def rejoin_token(disk: Disk, launch: Launch, plan: NodePlan) -> str | None:
 def check_data(disk: Disk, launch: Launch, plan: NodePlan) -> None:
     """Refuse to start a master that has lost its data and cannot rejoin. Raises EngineError."""
     has_joined = _has_joined(disk, launch)
-    has_served = plan.rejoin is not None or disk.path(TOKENS).exists()
+    has_served = plan.rejoin is not None or is_present(disk.path(TOKENS))
     if not (launch.is_controller and has_served) or (has_joined and _exists(disk, launch, _CA_KEY)):
         return
     data = launch.data_directory
@@ -120,4 +121,4 @@ def _has_joined(disk: Disk, launch: Launch) -> bool:
 
 
 def _exists(disk: Disk, launch: Launch, name: str) -> bool:
-    return disk.path(f"{launch.data_directory}/{name}").exists()
+    return is_present(disk.path(f"{launch.data_directory}/{name}"))

@@ -22,6 +22,7 @@ from kairos_core.interfaces.cluster_settings import (
     SettingScope,
     files_in_option,
 )
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import read_configuration
 from kairos_engine_k3s.effects import ENCRYPTION, FIXED, effect_of, flag_changes, setting_changes
@@ -127,8 +128,8 @@ class K3sClusterSettings(ClusterSettings):
         if _DATABASE not in own or server.replace_args or not own.keys().isdisjoint(_WITHOUT_ENCRYPTION):
             return ()
         directory = own["--data-dir"][-1].value if "--data-dir" in own else DATA_DIRECTORY
-        has_run = self._disk.path(f"{directory}/server/token").exists()
-        if has_run and not self._disk.path(f"{directory}/server/cred/encryption-config.json").exists():
+        has_run = is_present(self._disk.path(f"{directory}/server/token"))
+        if has_run and not is_present(self._disk.path(f"{directory}/server/cred/encryption-config.json")):
             return ()
         return self._settings(_by_name([Argument("secrets-encryption")]), Role.MASTER)
 

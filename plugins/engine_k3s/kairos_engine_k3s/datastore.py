@@ -17,6 +17,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from kairos_core import Datastore, EngineError, NodePlan, SecretStr, Snapshot
+from kairos_core.system.files import is_present
 from kairos_core.version import version_numbers
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
@@ -147,7 +148,7 @@ class K3sDatastore(Datastore):
                 for place in self._places(launch):
                     files.check_space(place, _COPIES)
                 # k3s waits for that file, which may have been lost with the old master.
-                if agents and launch.agent_token_file and not self._disk.path(launch.agent_token_file).exists():
+                if agents and launch.agent_token_file and not is_present(self._disk.path(launch.agent_token_file)):
                     await finish_in_thread(self._disk.write, File(launch.agent_token_file, f"{agents}\n"))
                 await self._replace(files, snapshot, launch)
                 if snapshot.node_name == _node_name(launch):  # the cluster knows this name by the old password
@@ -227,7 +228,7 @@ class K3sDatastore(Datastore):
         await finish_in_thread(delete_expiring_keys, server.path / SQLITE)
         if not await k3s.run_until_ready(*NEW_ETCD, timeout=TIMEOUT):
             raise k3s.failure(f"k3s did not convert SQLite to etcd within {TIMEOUT:.0f} s")
-        if (server.path / SQLITE).exists() or server.kind != "etcd":  # k3s renames the file after the last key
+        if is_present(server.path / SQLITE) or server.kind != "etcd":  # k3s renames the file after the last key
             raise EngineError(f"k3s did not convert SQLite to etcd (see {k3s.log}).")
         if (await self._stopped_snapshot(scratch, launch, server)).cluster_uid != before.cluster_uid:
             raise EngineError(f"k3s started an empty cluster instead of converting SQLite to etcd (see {k3s.log}).")

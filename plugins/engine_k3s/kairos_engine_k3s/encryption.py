@@ -22,6 +22,7 @@ from contextlib import closing, suppress
 from kairos_core import EngineError
 from kairos_core.host.files import write_whole
 from kairos_core.interfaces.secrets_encryption import KeyState, SecretsEncryption
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.binary import PROGRAM, find_program, program_version
 from kairos_engine_k3s.effects import late_encryption_problem
 from kairos_engine_k3s.launch import Launch
@@ -54,8 +55,8 @@ def prevent_own_key(disk: Disk, launch: Launch, *, joins: bool = False) -> None:
         return
     with datastore_errors(f"write {config}"):
         # With an external database, any server may be the one that creates the cluster.
-        is_late = (joins and not launch.has_external_database) or (server / "token").exists()
-        if is_late and not (config.exists() and config.stat().st_size):
+        is_late = (joins and not launch.has_external_database) or is_present(server / "token")
+        if is_late and not (is_present(config) and config.stat().st_size):
             server.mkdir(mode=0o700, parents=True, exist_ok=True)
             config.parent.mkdir(mode=0o700, exist_ok=True)
             write_whole(config, json.dumps(_WITHOUT_KEY, separators=(",", ":")).encode())

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_core.model import READY_TIMEOUT
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.server_directory import ETCD, SQLITE
 from kairos_sdk.datastore.operations import finish_in_thread
@@ -41,8 +42,8 @@ def _may_have_lost_password(server: Path, secret: str) -> bool:
     """Spare most restores an extra start of k3s. Both datastores keep their keys as plain text."""
     if read_or_empty(server.parent / "agent/server-ca.crt") == read_or_empty(server / "tls/server-ca.crt"):
         return False  # this machine is a node of that cluster, so the password is its own
-    database = server / ETCD if (server / ETCD).exists() else server / SQLITE
-    if not database.exists():
+    database = server / ETCD if is_present(server / ETCD) else server / SQLITE
+    if not is_present(database):
         return True  # only k3s can look into an external database
     with database.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as data:
         return data.find(f"/secrets/kube-system/{secret}".encode()) >= 0

@@ -10,6 +10,7 @@ import shlex
 from pathlib import Path
 
 from kairos_core import EngineError, NodePlan
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.launch import ADOPTION_BACKUP, HAS_DATA, Launch, token_of
@@ -60,9 +61,9 @@ def check_data(disk: Disk, plan: NodePlan, launch: Launch, tokens: TokenStore) -
         require_unmoved(disk, launch.data_directory, "server/db")
     server = disk.path(f"{launch.data_directory}/server")
     begins = launch.is_server and plan.join is None and not launch.has_external_database
-    is_gone = not _has_database(server) or (server / "db/etcd/tombstone").exists()
+    is_gone = not _has_database(server) or is_present(server / "db/etcd/tombstone")
     before = tokens.saved()  # stored outside k3s' directory, so it survives its loss
-    has_run = (server / "token").exists() or bool(before.found and before.given and before.given == token_of(plan))
+    has_run = is_present(server / "token") or bool(before.found and before.given and before.given == token_of(plan))
     if begins and is_gone and has_run and argument_value(launch.effective, "server") is None:
         raise EngineError(
             f"a cluster was created on this machine, but its data in {server}/db is gone, so k3s would create "
@@ -75,10 +76,10 @@ def check_data(disk: Disk, plan: NodePlan, launch: Launch, tokens: TokenStore) -
 
 def note_data(disk: Disk, launch: Launch) -> None:
     """Record that this server has a datastore, so that its service does not start without it."""
-    if not disk.path(HAS_DATA).exists() and _has_database(disk.path(f"{launch.data_directory}/server")):
+    if not is_present(disk.path(HAS_DATA)) and _has_database(disk.path(f"{launch.data_directory}/server")):
         disk.write(File(HAS_DATA, ""))
 
 
 def _has_database(server: Path) -> bool:
     """The directory `db` does not tell, because it may be an empty disk."""
-    return (server / SQLITE).exists() or (server / "db/etcd/member").exists()
+    return is_present(server / SQLITE) or is_present(server / "db/etcd/member")

@@ -11,6 +11,7 @@ import shutil
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
+from kairos_core.system.files import is_present
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.data_directory import DataDirectory
 from kairos_sdk.service.installed_files import Disk
@@ -45,7 +46,7 @@ class ServerDirectory:
     @property
     def kind(self) -> str | None:
         """The type of datastore on the disk (etcd or SQLite), or None. If both exist, etcd wins, as in k3s."""
-        return next((kind for kind, name in (("etcd", ETCD), ("sqlite", SQLITE)) if (self.path / name).exists()), None)
+        return next((kind for kind, name in (("etcd", ETCD), ("sqlite", SQLITE)) if is_present(self.path / name)), None)
 
     @property
     def is_interrupted(self) -> bool:
@@ -82,7 +83,11 @@ class ServerDirectory:
     def _begin(self, needed: Sequence[str]) -> None:
         self.content.begin_replacement()
         for path in map(self.disk.path, needed):
-            if path.is_relative_to(self.path) and not path.exists() and (old := self.content.previous(path)).is_file():
+            if (
+                path.is_relative_to(self.path)
+                and not is_present(path)
+                and (old := self.content.previous(path)).is_file()
+            ):
                 path.parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy2(old, path)
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from secrets import token_hex
 
 from kairos_core import EngineError
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.arguments import SNAPSHOT_ALIASES, as_in_config
 from kairos_engine_k3s.configuration import configured_keys
 from kairos_engine_k3s.encryption import prevent_own_key
@@ -164,7 +165,7 @@ async def _reset(files: SnapshotFiles, server: Path, k3s: IsolatedServer, *flags
     # With --etcd-s3 among its settings, k3s would look for the file in the bucket.
     flags += (*NEW_ETCD, "--cluster-reset", f"--cluster-reset-restore-path={copy}", "--etcd-s3=false")
     log = await k3s.run_to_end(*flags, timeout=TIMEOUT)
-    if _RESET_DONE not in log or not (server / ETCD).exists():  # the exit code differs between releases
+    if _RESET_DONE not in log or not is_present(server / ETCD):  # the exit code differs between releases
         raise k3s.failure("k3s could not restore the etcd snapshot")
     copy.unlink()
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from kairos_core import ClusterObjects, EngineError, NodePlan
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.cluster_settings import GENERATED
 from kairos_engine_kubeadm.configuration import init_config, join_config
@@ -68,8 +68,8 @@ class Bootstrap:
 
     def _found(self) -> FoundFiles:
         return FoundFiles(
-            has_kubeconfig=self._disk.path(paths.KUBELET_KUBECONFIG).exists(),
-            has_etcd_data=self._disk.path(self._etcd_data).exists(),
+            has_kubeconfig=is_present(self._disk.path(paths.KUBELET_KUBECONFIG)),
+            has_etcd_data=is_present(self._disk.path(self._etcd_data)),
             etcd_directory=self._settings.etcd_directory,
         )
 
@@ -191,7 +191,7 @@ class Bootstrap:
             paths.KUBEADM_CONFIG,
         ]
         try:
-            if self._disk.path(_RECORD).exists():
+            if is_present(self._disk.path(_RECORD)):
                 secrets += [*_KEYS, self._etcd_data, f"{paths.UPGRADE_COPIES}/kubeadm-*"]
                 await self._reset()
         finally:

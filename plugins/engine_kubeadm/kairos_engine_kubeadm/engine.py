@@ -26,6 +26,7 @@ from kairos_core import (
 )
 from kairos_core.interfaces.backup_test import BackupTest
 from kairos_core.interfaces.cluster_settings import ClusterSettings
+from kairos_core.system.files import is_present
 from kairos_engine_kubeadm import etcd, preview
 from kairos_engine_kubeadm.addons import forget_addons
 from kairos_engine_kubeadm.bootstrap import Bootstrap, kubeadm_version
@@ -224,7 +225,7 @@ class KubeadmEngine(Engine):
 
     def etcd_credentials(self) -> Sequence[Path] | None:
         files = [self._disk.path(name) for name in ETCD_CLIENT]
-        return files if files[1].exists() and self._disk.installed_service() else None
+        return files if is_present(files[1]) and self._disk.installed_service() else None
 
     def kubelet_settings(self) -> tuple[dict[str, object], Sequence[str]]:
         ours = (f"--config={self._disk.path(KUBELET_CONFIG)}", f"--config-dir={self._disk.path(KUBELET_DROP_INS)}")

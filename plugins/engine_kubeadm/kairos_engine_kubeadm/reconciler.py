@@ -12,6 +12,7 @@ from ipaddress import IPv4Address
 from urllib.parse import urlsplit
 
 from kairos_core import API_PORT, Address, EngineError, NodePlan, Role
+from kairos_core.system.files import is_present
 from kairos_engine_kubeadm import paths
 from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kubelet_keys
 from kairos_engine_kubeadm.bootstrap import Bootstrap
@@ -250,7 +251,7 @@ class Reconciler:
 
     async def _enable_forwarding(self) -> None:
         files = [self._disk.path(f"/proc/sys/{name}") for name in _SYSCTLS]
-        if not all(file.exists() for file in files):
+        if not all(is_present(file) for file in files):
             await run_program("modprobe", "br_netfilter")
         for file in files:
             if file.read_text().strip() != "1":

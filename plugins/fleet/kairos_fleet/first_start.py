@@ -12,6 +12,7 @@ from kairos_app.install.trial import Trial
 from kairos_core import ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import APPLIED_SETTINGS
+from kairos_core.system.files import is_present
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.files import OUTDATED, write_file
@@ -121,7 +122,7 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
             (fleet.directory / "settings" / APPLIED_SETTINGS).with_suffix(OUTDATED).touch(0o600)
     elif not Trial(state).is_open:
         _delete_prepared_settings(fleet)
-    if target or (state / APPLIED_SETTINGS).exists() or Trial(state).is_open:  # a trial may have removed the file
+    if target or is_present(state / APPLIED_SETTINGS) or Trial(state).is_open:  # a trial may have removed the file
         from kairos_fleet.apply.first_settings import FirstSettings  # noqa: PLC0415 - most clusters have none
 
         await FirstSettings(fleet).install(target)

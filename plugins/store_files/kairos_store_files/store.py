@@ -22,7 +22,7 @@ from pathlib import Path
 
 from kairos_core import LedgerStore, StoreBatch, StoreError
 from kairos_core.system import IS_WINDOWS
-from kairos_core.system.files import lock, open_private, sync_to_disk
+from kairos_core.system.files import is_present, lock, open_private, sync_to_disk
 from kairos_sdk.host.disk_errors import write_error
 from kairos_sdk.host.files import damaged_path, private
 from kairos_store_files.file import JournalFile
@@ -85,7 +85,7 @@ class FilesStore(LedgerStore):
         if self._lock is None:
             self._lock = self._take_lock()
         if self._file is None:
-            self._file = JournalFile.open(self.path) if self.path.exists() else JournalFile.create(self.path, {})
+            self._file = JournalFile.open(self.path) if is_present(self.path) else JournalFile.create(self.path, {})
             if self._file.torn:
                 logger.warning(
                     "the ledger file %s ended in %d bytes of an incomplete write, because the agent was killed. "

@@ -17,6 +17,7 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 
 from kairos_core import LedgerStore, StoreBatch, StoreError
+from kairos_core.system.files import is_present
 from kairos_sdk.host.disk_errors import write_error
 from kairos_sdk.host.files import damaged_path
 
@@ -62,7 +63,7 @@ class SqliteStore(LedgerStore):
     def _load_read_only(self) -> list[bytes]:
         """Read the ledger from a disk that refuses writes. Nothing can change the files there, so no lock is needed."""
         # SQLite cannot create a missing WAL, and ignores that of an immutable file. See sqlite.org/uri.html.
-        has_wal = Path(f"{self.path}-wal").exists()
+        has_wal = is_present(Path(f"{self.path}-wal"))
         try:
             with closing(_connect(self.path, "mode=ro&vfs=unix-none" if has_wal else "immutable=1")) as connection:
                 connection.execute("pragma locking_mode = exclusive")  # keeps the WAL's index in memory
@@ -97,7 +98,7 @@ class SqliteStore(LedgerStore):
 
     def _open(self) -> sqlite3.Connection:
         if self._connection is None:
-            if not self.path.exists():
+            if not is_present(self.path):
                 self._create()
             connection = _connect(self.path)
             try:
@@ -175,7 +176,7 @@ class SqliteStore(LedgerStore):
         aside = damaged_path(self.path)
         for suffix in ("-wal", "-shm", ""):
             side = Path(f"{self.path}{suffix}")
-            if side.exists():
+            if is_present(side):
                 side.rename(f"{aside}{suffix}")
         return StoreError(
             f"the ledger {self.path} is damaged ({why}) and was renamed to {aside.name}. The agent continues with an "

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
+from kairos_core.system.files import is_present
 from kairos_volumes.backup.freeze import MARKER, thaw_leftovers
 from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.restore.target import has_staged_files
@@ -21,6 +22,6 @@ def remove_leftovers(directory: Path) -> Iterator[str]:
         with suppress(OSError, ValueError, LookupError, TypeError):
             saved = json.loads(file.read_bytes())
             place = Replacement(saved["path"], file.stem)
-            if has_staged_files(saved) and place.staging.exists():
+            if has_staged_files(saved) and is_present(place.staging):
                 place.discard()
                 yield f"removed {place.staging}"

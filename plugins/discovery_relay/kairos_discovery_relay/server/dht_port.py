@@ -22,7 +22,6 @@ NAME = "dht"
 MAX_QUERY = 1500
 """Maximum bytes read per datagram. The largest query stores a value of 1000 bytes (BEP 44)."""
 
-_IP_PKTINFO = 8  # linux/in.h; Python names it from 3.12 on
 _PKTINFO_SPACE = socket.CMSG_SPACE(20)  # struct in6_pktinfo, the larger of the two
 
 
@@ -47,7 +46,7 @@ def serving_dht(relay: Relay, node: DhtNode, listener: socket.socket) -> Iterato
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, is_only_ipv6)
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
         else:
-            udp.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            udp.setsockopt(socket.IPPROTO_IP, socket.IP_PKTINFO, 1)
         udp.bind(listener.getsockname())
         relay.loop.add_reader(udp, _answer, relay, node, udp)
         try:

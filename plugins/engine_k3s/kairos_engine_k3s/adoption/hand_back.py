@@ -7,7 +7,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from kairos_core import EngineError
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_engine_k3s.adoption import worker_token
 from kairos_engine_k3s.adoption.plain_files import (
     REPEAT_FIRST_COMMAND,
@@ -93,12 +93,12 @@ async def _return_to_own_files(record: Record, disk: Disk, supervisor: Superviso
         await supervisor.stop(state.service)
     for name in dict.fromkeys((*state.files, *record.changes, *record.kept)):
         path = disk.path(name)
-        if name in record.kept and aside_path(path).exists():
+        if name in record.kept and is_present(aside_path(path)):
             aside_path(path).replace(path)
             aside_path(path).unlink(missing_ok=True)  # a rename keeps both names if they are links to one file
         elif name not in record.kept:
             path.unlink(missing_ok=True)
-        if path.parent.exists():
+        if is_present(path.parent):
             sync_to_disk(path.parent)
         if path.parent.name.endswith(".service.d"):
             remove_if_empty(path.parent)

@@ -14,7 +14,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import PurePath
 from typing import Any
 
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_core.yaml.verbatim import as_go_reads, dump_line, load_verbatim
 from kairos_engine_k3s.adoption.first_command import InstallerCommand, copy_of, edited_configuration, text_of
 from kairos_engine_k3s.adoption.plain_settings import PlainSettings, kairos_drop_in, moved, plain_settings
@@ -148,7 +148,7 @@ def passwords_drop_in(service: str, passwords: str) -> File:
 def _remove(name: str, disk: Disk) -> None:
     """`Disk.remove` would put the owner's copy in the file's place."""
     path = disk.path(name)
-    if path.exists():
+    if is_present(path):
         path.unlink()
         sync_to_disk(path.parent)
     if path.parent.name.endswith(".service.d"):

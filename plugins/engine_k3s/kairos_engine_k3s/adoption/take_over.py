@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.adoption.survey import Survey
 from kairos_engine_k3s.adoption.unit import UNITS
@@ -17,7 +17,7 @@ def prepare(survey: Survey, invocation: str, disk: Disk) -> Record:
     """Keep a copy of each file that will change, and save the record. k3s notices nothing. Raises EngineError."""
     launch = survey.installation.launch
     unit = f"{UNITS}/{launch.service}.service"
-    kept = [name for name in (unit, f"{unit}.env", *survey.changes) if disk.path(name).exists()]
+    kept = [name for name in (unit, f"{unit}.env", *survey.changes) if is_present(disk.path(name))]
     with datastore_errors("keep a copy of the files of k3s"):
         for name in kept:
             disk.keep_aside(name)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import hashlib
 
+from kairos_core.system.files import is_present
 from kairos_engine_k3s.adoption.first_command import read_first_command
 from kairos_engine_k3s.adoption.record import Record
 from kairos_engine_k3s.launch import AGENT_TOKEN, HOME, MEMORY
@@ -54,7 +55,7 @@ def plan_drop(disk: Disk, *, drops: bool) -> None:
 
 def is_dropped(disk: Disk) -> bool:
     """Return True if this machine uses Kairos' agent token, and the hand-back ends that. Raises EngineError."""
-    return disk.path(_DROPS).exists() and is_in_use(disk)
+    return is_present(disk.path(_DROPS)) and is_in_use(disk)
 
 
 def is_in_use(disk: Disk) -> bool:

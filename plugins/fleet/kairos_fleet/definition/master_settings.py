@@ -14,6 +14,7 @@ from typing import Any
 from kairos_core import Engine, SecretStr
 from kairos_core.host.damaged_files import keep_copy, read_json
 from kairos_core.interfaces.cluster_settings import EXTERNAL_DB, SettingScope
+from kairos_core.system.files import is_present
 from kairos_fleet.definition.named_files import Found, find, is_of_the_system
 from kairos_fleet.definition.record import INVALID, MAX_NAME, MAX_SHARED, MAX_SHOWN, Shared
 from kairos_fleet.files import write_file
@@ -127,7 +128,7 @@ class MasterSettings:
     @property
     def is_creating(self) -> bool:
         """True while this master has settings from `begin_cluster` that are not saved yet."""
-        return self._creation_mark.exists() and not self._file.exists()
+        return is_present(self._creation_mark) and not is_present(self._file)
 
     def database_in(self, table: Table) -> Table:
         """Return those of the settings that select an external database."""

@@ -12,6 +12,7 @@ from typing import Any, Protocol, cast
 from kairos_app.install.trial import Trial
 from kairos_core import ClusterObjects, EngineError, EngineState, JobHost, KairosError
 from kairos_core.host.files import APPLIED_SETTINGS
+from kairos_core.system.files import is_present
 from kairos_fleet.definition.master_settings import MasterSettings, public
 from kairos_fleet.definition.record import SETTINGS, Definition
 from kairos_fleet.rollout.driver import Rollouts
@@ -116,7 +117,7 @@ class Observer:
         host = self._host
         if SETTINGS not in self._rollouts.actions.accepts:
             return
-        if not (host.state_directory / APPLIED_SETTINGS).exists():
+        if not is_present(host.state_directory / APPLIED_SETTINGS):
             await host.wait_until(lambda: self._rollouts.orders().get(SETTINGS))
         action = cast("_SettingsAction", await self._rollouts.actions.load(SETTINGS))
         while True:

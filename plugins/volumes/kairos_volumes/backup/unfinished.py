@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import BinaryIO, cast
 
 from kairos_core import ProtocolError
+from kairos_core.system.files import is_present
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.host.files import file_digest, private
 from kairos_sdk.host.trees import delete_tree
@@ -53,7 +54,7 @@ class Unfinished:
     def open(self, repository: str) -> dict[str, Blob]:
         """Return the remembered files of a repository by path, and forget those of any other. Raises OSError."""
         self._directory = self._parent / repository
-        if not self._directory.exists():
+        if not is_present(self._directory):
             self.discard()
             self._directory.mkdir(0o700, parents=True)
         files = {}

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from kairos_core import Finding, PeerId, Severity
 from kairos_core.model import Command, FindingKind, Remedy
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.mounts import mounts_of
@@ -106,7 +106,7 @@ def _delete(path: Path) -> Message:
         real = path.resolve()
         if mounted := [each.point for each in mounts_of("self") if each.point.is_relative_to(real)]:
             raise OperationError(f"cannot delete {path}, because {mounted[0]} is a mount point. Unmount it")
-        if path.exists():
+        if is_present(path):
             delete_tree(path)
             sync_to_disk(ROOT)
     return {"state": "done"}

@@ -8,7 +8,7 @@ import shutil
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core.system.files import sync_to_disk
+from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.host.files import make_directory
 from kairos_sdk.host.mounts import mounts_of
 from kairos_sdk.host.trees import delete_tree
@@ -61,8 +61,8 @@ class Replacement:
         restored = self.staging / "data"
         if self._is_mount:
             self._swap_entries(restored, self.staging / "arriving")
-        elif restored.exists():
-            if self.volume.exists() and not self.replaced.exists():  # the kubelet may have created an empty one
+        elif is_present(restored):
+            if is_present(self.volume) and not is_present(self.replaced):  # the kubelet may have created an empty one
                 self.volume.rename(self.replaced)
             restored.rename(self.volume)
         with suppress(OSError):
@@ -71,11 +71,11 @@ class Replacement:
         self.discard()
 
     def _swap_entries(self, restored: Path, arriving: Path) -> None:
-        if restored.exists():
+        if is_present(restored):
             self.replaced.mkdir(0o700, exist_ok=True)
             _move_entries(self.volume, self.replaced)
             restored.rename(arriving)
-        if arriving.exists():
+        if is_present(arriving):
             _move_entries(arriving, self.volume)
             os.chown(self.volume, arriving.stat().st_uid, arriving.stat().st_gid)
             shutil.copystat(arriving, self.volume)

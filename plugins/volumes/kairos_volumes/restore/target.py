@@ -26,6 +26,7 @@ from kairos_core import PeerId, ProtocolError
 from kairos_core.crypto.seal import unseal
 from kairos_core.host.damaged_files import read_json
 from kairos_core.host.threads import uninterrupted
+from kairos_core.system.files import is_present
 from kairos_core.yaml.tree import printable
 from kairos_sdk.blobs.store import spare_space
 from kairos_sdk.errors import OperationError, disk_errors
@@ -310,7 +311,7 @@ class Target:
                 await uninterrupted(asyncio.to_thread(place.swap))
                 await self._save(order.id, state=DONE, path=order.path)
         await asyncio.to_thread(delete_tree, self._directory / order.id, ignore_errors=True)
-        return {"state": "done", "replaced": str(place.replaced) if place.replaced.exists() else ""}
+        return {"state": "done", "replaced": str(place.replaced) if is_present(place.replaced) else ""}
 
     async def _abort(self, order: str, *, keeps_files: bool = False) -> None:
         async with self._aborting[order]:
