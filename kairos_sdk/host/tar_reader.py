@@ -79,7 +79,8 @@ class _BoundedEntry(tarfile.TarInfo):
             tar.check_size(self)
         try:
             entry: tarfile.TarInfo = super()._proc_member(tar)  # type: ignore[misc]
-        except ValueError, tarfile.InvalidHeaderError:  # `tarfile` would take the second for the end of the file
+        except ValueError, tarfile.InvalidHeaderError:  # type: ignore[attr-defined]
+            # `tarfile` would take the second for the end of the file.
             raise tarfile.ReadError("a header is malformed") from None
         tar.check_size(entry)  # a pax header may have replaced the size
         return entry
