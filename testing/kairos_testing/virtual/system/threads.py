@@ -10,6 +10,8 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
+import anyio.to_thread
+
 from kairos_testing.virtual.system import internals
 from kairos_testing.virtual.system.kernel import Thread, kernel, replace, wait_for, wake_all
 
@@ -120,6 +122,11 @@ def _join_all(threads: list[Thread]) -> None:
         wait_for(lambda: not thread.is_alive, thread.joiners)  # noqa: B023 - called before the next iteration
 
 
+async def _run_in_thread(function: Callable[..., Any], *arguments: Any, **_: object) -> Any:
+    """Replace AnyIO's pool of threads, which is global and would be shared by all processes."""
+    return await asyncio.to_thread(function, *arguments)
+
+
 def install() -> None:
     real_ident = threading.get_ident()
     replace(
@@ -131,3 +138,4 @@ def install() -> None:
     )
     replace(threading.Thread, start=_start, join=_join, is_alive=_is_alive)
     replace(ThreadPoolExecutor, submit=_submit, shutdown=_shut_down)
+    replace(anyio.to_thread, run_sync=_run_in_thread)
