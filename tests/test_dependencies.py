@@ -22,7 +22,7 @@ PARTS = {"pydantic-core": "pydantic", "kairos-sdk": "kairos-core", "kairos-app":
 
 OPTIONAL = {
     "kairos-core": {"kairos-testing", "minio"},
-    "kairos-testing": {"py-rattler", "greenlet", "libtorrent", "kairos-engine-k3s"},
+    "kairos-testing": {"py-rattler", "anyio", "greenlet", "libtorrent", "kairos-engine-k3s"},
 }
 """The dependencies that only one feature needs. test_layers.py says which modules may import them."""
 
