@@ -51,6 +51,7 @@ def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
     ("name", "seed"),
     [
         ("skewed_clocks", 841),  # a peer entry was signed while the clock was wrong, and never renewed
+        ("skewed_clocks", 230753299),  # a master's entry expires in the step that changes the saved state
         ("departures", 268420142),  # the first master crashes before it has saved its role assignments
         ("departures", 42429435),  # a node restarts after uninstalling Kubernetes, before it has left
         ("new_generations", 203313621),  # a partitioned node sees its former master request the generation after next
