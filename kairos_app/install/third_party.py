@@ -76,12 +76,12 @@ class PluginEnvironment:
         return sorted(removed)
 
     def _packages(self) -> Iterable[Distribution]:
-        return distributions()
+        return installed_packages()
 
     def _fixed_versions(self) -> dict[str, str]:
         """Return the packages that no plugin's requirements may change."""
         names = {"kairos-core", *(each.name for each in applicable(distribution("kairos-core").requires or ()))}
-        return {name: version for name, version in _versions(distributions()).items() if name in names}
+        return {name: version for name, version in _versions(installed_packages()).items() if name in names}
 
     def _pip(self, action: str, *arguments: str) -> None:
         if pip := pip_command():
@@ -104,7 +104,7 @@ class PluginDirectory(PluginEnvironment):
         self._bundled = set(self._fixed_versions())
 
     def _packages(self) -> Iterable[Distribution]:
-        return distributions(path=list(map(str, self._home.glob("plugins/lib/*/site-packages"))))
+        return installed_packages(self._home.glob("plugins/lib/*/site-packages"))
 
     def _fixed_versions(self) -> dict[str, str]:
         """The archive's libraries come first on the module path, so a different version would not be used."""
@@ -176,6 +176,12 @@ def _check_extras(sources: Iterable[str], plugins: Sequence[Distribution], versi
 def _refuse_core(names: Iterable[str]) -> None:
     if plain("kairos-core") in names:
         raise PluginError("kairos-core is Kairos itself, not a plugin. Remove it from the command.")
+
+
+def installed_packages(directories: Iterable[Path | str] = sys.path) -> list[Distribution]:
+    """Return the packages in these directories, without the remains of an interrupted installation or removal."""
+    found = distributions(path=list(map(str, directories)))
+    return [each for each in found if each.read_text("METADATA") or each.read_text("PKG-INFO")]
 
 
 def _versions(packages: Iterable[Distribution]) -> dict[str, str]:

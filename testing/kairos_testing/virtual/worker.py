@@ -21,6 +21,7 @@ import traceback
 from collections.abc import Callable
 from importlib import import_module
 from importlib.util import module_from_spec, spec_from_file_location
+from pathlib import Path
 from types import FrameType
 from typing import Any, NoReturn
 
@@ -79,6 +80,8 @@ def _leave(*_: object) -> NoReturn:
 def _prepare() -> list[str]:
     """Install the simulation, and import Kairos. Return the paths of code, which every machine may read."""
     freeze = gc.freeze
+    elsewhere = [Path(each) for each in sys.path if not each.startswith(sys.prefix)]
+    metadata = [str(each) for directory in elsewhere for each in directory.glob("*.dist-info")]
     for name in _IMPORTED_FIRST:
         import_module(name)
     install()
@@ -96,7 +99,7 @@ def _prepare() -> list[str]:
     freeze()
     modules = [sys.modules[name] for name in (*packages, "kairos_testing")]
     own = [each for module in modules for each in getattr(module, "__path__", [module.__file__])]
-    return [f"{sys.prefix}/lib/python", f"{sys.base_prefix}/lib/python", *own]
+    return [f"{sys.prefix}/lib/python", f"{sys.base_prefix}/lib/python", *own, *metadata]
 
 
 def _in_child(request: Any, place: str, code: list[str], answers: int) -> bytes:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from importlib.metadata import Distribution, distributions
+from importlib.metadata import Distribution
 from importlib.util import find_spec
 from pathlib import Path
 
 from kairos_app.cli.about.manual import manuals
 from kairos_app.install.tarball import Tree, pack
+from kairos_app.install.third_party import installed_packages
 from kairos_core.registry.builtin_names import is_own
 from kairos_core.version import __version__, commit
 from kairos_deploy.archives import archive_name, sha256_of
@@ -46,7 +47,7 @@ def build_archive(arch: str) -> Path:
 
 def _distributions() -> list[Distribution]:
     """Return the core and the plugins of its release that are installed here."""
-    ours = (each for each in distributions() if each.version == __version__ and is_own(each.name))
+    ours = (each for each in installed_packages() if each.version == __version__ and is_own(each.name))
     return list({each.name: each for each in ours}.values())
 
 
