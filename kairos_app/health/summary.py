@@ -253,11 +253,11 @@ def _effect_of_silence(it: Situation) -> str:
 
 def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
     silent = it.silent
-    if it.is_in_maintenance(silent):
-        return Remedy(_WAIT_FOR_RESTART, _if_gone(it))
     for peer in sorted(silent)[:FEW_SILENT]:
         if advice := it.replacement_advice(peer):
             return advice
+    if it.is_in_maintenance(silent):
+        return Remedy(_WAIT_FOR_RESTART, _if_gone(it))
     if len(silent) > FEW_SILENT:
         return "first check what the unreachable machines share: power, a switch, a network"
     if silent & it.masters:
