@@ -131,7 +131,7 @@ class StateDirectory:
     def forget(self, *, is_revoked: bool = False) -> None:
         """Delete this node's identity and state, and create the `left` marker file, which prevents rejoining.
 
-        Safe against crashes: the next start deletes what remains. Raises StoreError.
+        After a crash, the next start deletes what remains, with `finish_leaving`. Raises StoreError.
         """
         try:
             if not has_left(self.path):
@@ -184,9 +184,20 @@ def has_left(path: Path) -> bool:
     return is_present(path / _LEFT)
 
 
+def finish_leaving(path: Path) -> None:
+    """Delete what remains if `StateDirectory.forget` was interrupted. Raises StoreError."""
+    if has_left(path) and any(is_present(path / name) for name in _IDENTITY):
+        state = StateDirectory(path)
+        try:
+            state.forget()
+        finally:
+            state.release()
+
+
 def come_back(path: Path) -> bool:
     """Remove the `left` marker file, so the machine can rejoin. Return True if it existed. Raises StoreError."""
     try:
+        finish_leaving(path)
         (path / _LEFT).unlink()
     except FileNotFoundError:
         return False

@@ -213,6 +213,15 @@ def test_a_machine_gets_a_new_identity_after_it_leaves(tmp_path: Path) -> None:
     assert again.election(NETWORK, "kairos").load().leaving is Leaving.NO
 
 
+def test_a_machine_that_lost_power_while_it_left_does_not_come_back_with_its_old_identity(tmp_path: Path) -> None:
+    state = StateDirectory(tmp_path)
+    before = state.identity().peer_id
+    state.release()
+    (tmp_path / "left").touch()
+    assert come_back(tmp_path)
+    assert StateDirectory(tmp_path).identity().peer_id != before
+
+
 def test_a_copied_state_directory_can_be_given_a_new_identity(tmp_path: Path) -> None:
     state = StateDirectory(tmp_path / "state")
     before = state.identity().peer_id

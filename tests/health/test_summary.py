@@ -111,8 +111,10 @@ def test_a_disconnected_node_reports_the_state_of_other_machines_as_unknown() ->
     assert machine_states(Situation(replace(VIEW, alive=frozenset((B,)))))[E] == "unknown"
 
 
-def test_a_new_namesake_of_a_dead_worker_is_advised_as_its_replacement() -> None:
-    nodes = {**NODES, D: NodeEntry(D, "e", node=f"e-{D.short.lower()}"), E: NodeEntry(E, "e", node="e")}
+@pytest.mark.parametrize("maintenance", ["", "planned"])
+def test_a_new_namesake_of_a_dead_worker_is_advised_as_its_replacement(maintenance: str) -> None:
+    dead = NodeEntry(E, "e", node="e", maintenance=maintenance)
+    nodes = {**NODES, D: NodeEntry(D, "e", node=f"e-{D.short.lower()}"), E: dead}
     remedy = seen(A, B, C, D, nodes=nodes).remedy
     assert remedy.endswith(f"ends in {D.short}: kairos node replace {E.short} --with {D.short}")
 

@@ -60,11 +60,13 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_app.control.agent_control import AgentControl
     from kairos_app.doctor.hidden_jobs import jobs_hidden_from_laptops
     from kairos_app.install.this_agent import RESTART_SIGNAL, run_command_again
+    from kairos_core.agent.state_directory import finish_leaving
     from kairos_sdk.service.sd_notify import Notifier
 
     plugins = plugins.without_disabled(config)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
+    finish_leaving(state)
     _wait_for_rejoin(state, notifier)
     _warn(*config.warnings, *plugins.warnings, *_load_failures(plugins).values())
     node = _make_node(config, plugins, state, kind)

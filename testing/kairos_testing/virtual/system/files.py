@@ -44,6 +44,7 @@ class _Disks:
     written: dict[int, float] = field(default_factory=dict)  # Unix times that `utime` does not change, by inode
     created: dict[int, int] = field(default_factory=dict)  # nanoseconds, by the inode of a directory
     withheld: dict[int, int] = field(default_factory=dict)  # permissions that only the real file has, by inode
+    former: dict[int, set[int]] = field(default_factory=dict)  # earlier inodes of a directory that a fork has put back
     on_close: dict[int, Callable[[], None]] = field(default_factory=dict)  # by descriptor
 
 
@@ -306,7 +307,12 @@ def remove_tree(path: str) -> None:
     shutil.rmtree(path, ignore_errors=True)
 
 
+def _samestat(now: os.stat_result, earlier: os.stat_result) -> bool:
+    return earlier.st_ino in {now.st_ino, *disks.former.get(now.st_ino, ())}
+
+
 def install() -> None:
+    replace(os.path, samestat=_samestat)
     for name in ("access", "truncate", "listxattr", "getxattr", "setxattr", "removexattr"):
         setattr(os, name, _reading(getattr(real, name)))
     for name in ("mkfifo", "mknod", "remove", "rmdir", "unlink"):

@@ -118,6 +118,7 @@ def _renumber(new_inodes: dict[int, int]) -> None:
     for table in tables:
         moved = {new: table.pop(old) for old, new in new_inodes.items() if old in table}
         table.update(moved)  # type: ignore[arg-type]
+    disks.former = {new: {old, *disks.former.get(old, ())} for old, new in new_inodes.items()}
 
 
 def _read(path: str) -> bytes:
