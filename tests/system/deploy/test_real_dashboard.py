@@ -119,7 +119,8 @@ async def replace(site, operator, worker, distribution):
     shutil.copy(site.machines[0].path("/etc/kairos/lab.yaml"), worker.path("/etc/kairos/lab.yaml"))
     await add_machine(operator, worker.name)
     await operator.sees(r"kairos node replace \w{8} --with \w{8}", "#todo")
-    await operator.page.locator("#rows tr").filter(has_text="offline").get_by_role("button").click()
+    await operator.sees(f"^{worker.name} .*workerready", "#rows tr")  # until then, the plan changes
+    await operator.page.locator("#rows tr").filter(has_text="offline").get_by_role("button", name=worker.name).click()
     await operator.click("Replace…")
     await operator.confirm("Replace the machine", "replace")
     await until_nodes(site, masters=1, workers=2)
@@ -143,14 +144,15 @@ async def remove_and_approve(site, operator, worker):
     await operator.page.get_by_role("combobox").select_option("none")
     await operator.click("Continue")
     await operator.confirm("Change the role", "role")
-    await until_nodes(site, masters=1, workers=0)
+    await until_nodes(site, masters=1, workers=1)
 
     await operator.remove(worker.name)
+    await site.sh("kairos rotate --yes")  # a new machine now needs an approval
     await worker.run("kairos", "join", timeout=TIMEOUT)
     await operator.page.locator("#todo").get_by_role("button", name="Approve…").click()
     await operator.confirm("Approve the machine", "approve")
-    await until_nodes(site, masters=1, workers=1)
-    await operator.sees("^All 2 machines are ready$")
+    await until_nodes(site, masters=1, workers=2)
+    await operator.sees("^All 3 machines are ready$")
     await operator.inspect("approved")
 
 
@@ -165,7 +167,7 @@ async def test_each_action_of_the_dashboard_has_the_result_that_it_shows(site, t
         operator.page.set_default_timeout(TIMEOUT * 1000)
         await operator.page.goto(await site.dashboard_link())
         await add_machine(operator, "node-3")
-        [master], [worker, _] = await until_nodes(site, masters=1, workers=2)
+        [master], [worker, other] = await until_nodes(site, masters=1, workers=2)
         await operator.read_logs(worker.name, "worker", "kubelet")
         await use_the_kubeconfig(site, operator)
         await add_and_remove_a_phone(site, operator)
@@ -176,8 +178,8 @@ async def test_each_action_of_the_dashboard_has_the_result_that_it_shows(site, t
         await reboot_without_return(operator, worker)
         await replace(site, operator, worker, newer)
 
-        await restore(site, operator, master)
-        await operator.click(master.name, "Revoke…")
+        await remove_and_approve(site, operator, other)
+        await operator.click(other.name, "Revoke…")
         await operator.confirm("Revoke the machine", "revoke")
-        _, [worker] = await until_nodes(site, masters=1, workers=1)
-        await remove_and_approve(site, operator, worker)
+        await until_nodes(site, masters=1, workers=1)
+        await restore(site, operator, master)
