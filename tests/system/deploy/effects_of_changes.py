@@ -49,8 +49,9 @@ async def check_late_encryption(apply, masters):
 
 async def check_new_backend(apply, nodes):
     """Pods that ran with vxlan reach each other with host-gw, and vxlan's device is gone. The first is a master."""
-    names = [each.name for each in nodes]
     workload = Workload(kubectl_on(nodes[0]), dns=False)
+    names = [each["metadata"]["name"] for each in (await workload.kubectl.get("nodes"))["items"]]
+    assert len(names) == len(nodes)
     await workload.deploy()
     await workload.until_answering(names, 240)
     assert all("flannel.1" in each for each in [await links_of(node) for node in nodes])
