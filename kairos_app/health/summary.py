@@ -38,7 +38,7 @@ _NO_MASTER = ", so the cluster has no master: running pods continue, but no new 
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 WATCH = Command("kairos status --watch")
-_WAIT_FOR_RESTART = "wait a few minutes. If there is still no answer, check the power and the network connection"
+_WAIT_FOR_RESTART = "wait a few minutes. If there is still no answer, "
 
 
 class MachineState(StrEnum):
@@ -256,14 +256,15 @@ def _remedy_for_silence(it: Situation, findings: Sequence[Finding]) -> str:
     for peer in sorted(silent)[:FEW_SILENT]:
         if advice := it.replacement_advice(peer):
             return advice
+    about_masters = findings if silent & it.masters else ()
+    for_masters = [Remedy.of(each) for each in about_masters if _has_cause(each, Cause.OFFLINE_MASTER)]
     if it.is_in_maintenance(silent):
-        return Remedy(_WAIT_FOR_RESTART, _if_gone(it))
+        check = Remedy("check the power and the network connection", _if_gone(it))
+        return Remedy(_WAIT_FOR_RESTART, for_masters[0] if for_masters else check)
     if len(silent) > FEW_SILENT:
         return "first check what the unreachable machines share: power, a switch, a network"
-    if silent & it.masters:
-        for each in findings:
-            if _has_cause(each, Cause.OFFLINE_MASTER):
-                return Remedy.of(each)
+    if for_masters:
+        return for_masters[0]
     who = "it is" if len(silent) == 1 else "they are"
     return Remedy(f"check that {who} running and connected to the network", _if_gone(it))
 

@@ -10,7 +10,7 @@ from kairos_app.health.summary import LOOK_AT_CABLE, judge, judge_from_bridge, l
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
-from kairos_core.model import Cause, Finding, FindingKind, PeerId, Severity
+from kairos_core.model import Cause, Command, Finding, FindingKind, PeerId, Severity
 
 A, B, C, D, E, LAPTOP = (PeerId(bytes([number]) * 32) for number in range(1, 7))
 NAMES = {A: "a", B: "b", C: "c", D: "d", E: "e"}
@@ -208,6 +208,14 @@ def test_a_planned_restart_is_not_reported_as_a_lost_machine() -> None:
         assert finding.message == f"{NAMES[peer]} does not answer during a planned restart"
         assert finding.remedy.startswith("wait")
     assert "planned" not in seen(A, B, C, nodes=nodes).message
+
+
+def test_a_master_that_may_never_end_its_planned_restart_has_the_advice_for_a_lost_one() -> None:
+    nodes = {**NODES, A: replace(NODES[A], maintenance="planned")}
+    it = replace(HEALTHY, view=replace(VIEW, nodes=nodes, alive=VIEW.alive - {A}))
+    kind = FindingKind("first-master-offline", cause=Cause.OFFLINE_MASTER)
+    offline = Finding("first master", Severity.WRONG, "a does not answer", Command("kairos restore"), kind=kind)
+    assert judge(it, [offline]).remedy == "wait a few minutes. If there is still no answer, kairos restore"
 
 
 def test_an_offline_worker_does_not_hide_another_problem() -> None:

@@ -60,13 +60,11 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     from kairos_app.control.agent_control import AgentControl
     from kairos_app.doctor.hidden_jobs import jobs_hidden_from_laptops
     from kairos_app.install.this_agent import RESTART_SIGNAL, run_command_again
-    from kairos_core.agent.state_directory import finish_leaving
     from kairos_sdk.service.sd_notify import Notifier
 
     plugins = plugins.without_disabled(config)
     set_up_logging(config.p2p.loglevel if config.p2p else "info")
     notifier = Notifier()
-    finish_leaving(state)
     _wait_for_rejoin(state, notifier)
     _warn(*config.warnings, *plugins.warnings, *_load_failures(plugins).values())
     node = _make_node(config, plugins, state, kind)
@@ -233,13 +231,14 @@ def _print_dashboard_link(endpoint: str, token_file: Path, code: str = "") -> No
 
 def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
     """Sleep until `kairos join` lets this machine rejoin. If the agent exited, the init system would restart it."""
-    from kairos_core.agent.state_directory import has_left, left_mark
+    from kairos_core.agent.state_directory import finish_leaving, has_left, left_mark
 
     if not has_left(state):
         return
     from kairos_app.api.client_errors import left_error
     from kairos_app.install.this_agent import run_command_again
 
+    finish_leaving(state)
     why = str(left_error(left_mark(state))).removesuffix(".")
     _warn(why)
     notifier.ready(why)

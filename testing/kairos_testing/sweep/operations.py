@@ -109,10 +109,16 @@ async def rebuild(world: World) -> Operation:
     await start_notifications(world)
     copy = await rebuilds.fill_copy(world)
     masters = await rebuilds.start_in_new_network(world, copy)
+    began = time.time()
+
+    async def require_rebuilt() -> None:
+        expected = masters if masters[0].is_on else await world.masters()
+        await rebuilds.require_rebuilt(world, copy, expected, since=began)
+
     return Operation(
         words=copy.command(masters[0]),
         has_happened=partial(_has_object, world, min(copy.backup.contents.objects)),
-        require_rest=partial(rebuilds.require_rebuilt, world, copy, masters, since=time.time()),
+        require_rest=require_rebuilt,
         target=masters[0],
         needs_backup=False,
         is_repair=True,

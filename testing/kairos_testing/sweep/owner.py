@@ -114,6 +114,8 @@ async def _run(world: World, advice: str, interrupted: Sequence[str]) -> None:
     outcome = await world.terminal.attempt(*words)
     if outcome.code and (instead := _NAMED_BACKUP.search(outcome.text)):
         await world.terminal.attempt(*instead[1].split(), "--yes")
+    elif outcome.code and "kairos restore PLACE" in outcome.text and interrupted[0] == "restore":
+        await world.terminal.attempt(*interrupted[: interrupted.index("--to")], "--yes")
 
 
 async def scrap_removed_machines(world: World) -> None:

@@ -20,6 +20,10 @@ logger = logging.getLogger(__name__)
 CHECK = "cluster keys"
 MASTER = "is a master"
 
+_RETRY = 10.0
+_LONGEST_RETRY = 3600.0
+"""Seconds between attempts to encrypt. They double, since each attempt may write a whole database."""
+
 _OLD_DATA_NOT_ENCRYPTED = FindingKind("old-data-not-encrypted", is_per_machine=True)
 _KEYS_STOLEN = FindingKind("cluster-keys-stolen")
 
@@ -45,7 +49,7 @@ class KeyHolders:
                 await self._note_recipient()
                 is_ready = host.engine_state is EngineState.READY and host.me.role is Role.WORKER
                 if is_ready and not was_ready and (encrypting is None or encrypting.done()):
-                    encrypting = tasks.create_task(self._encrypt(host.operator))
+                    encrypting = tasks.create_task(self._encrypt_until_done(host.operator))
                 was_ready = is_ready
 
     def rows(self) -> list[dict[str, str]]:
@@ -77,7 +81,7 @@ class KeyHolders:
                     CHECK,
                     Severity.WRONG,
                     message,
-                    "fix the cause, then restart the agent",
+                    "fix the cause. The agent tries again within an hour",
                     kind=_OLD_DATA_NOT_ENCRYPTED,
                 )
             )
@@ -93,6 +97,15 @@ class KeyHolders:
                     masters.add_recipient(peer)
                     self._holdings.announce()
                     await masters.save()
+
+    async def _encrypt_until_done(self, operator: PeerId) -> None:
+        delay = _RETRY
+        while self._host.me.role is Role.WORKER:
+            await self._encrypt(operator)
+            if not self._problem:
+                return
+            await asyncio.sleep(delay)
+            delay = min(2 * delay, _LONGEST_RETRY)
 
     async def _encrypt(self, operator: PeerId) -> None:
         try:
