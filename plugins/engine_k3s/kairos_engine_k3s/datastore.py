@@ -193,6 +193,7 @@ class K3sDatastore(Datastore):
                 raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with SQLite.") from None
             finally:
                 await finish_in_thread(delete_tree, scratch, ignore_errors=True)
+                await self._recover()  # k3s must accept no write into data that will be undone
                 await self._parts.supervisor.start(launch.service)  # k3s uses the datastore that it finds
 
     async def _replace(self, files: SnapshotFiles, snapshot: Snapshot, launch: Launch) -> None:

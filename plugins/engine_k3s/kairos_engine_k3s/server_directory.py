@@ -66,10 +66,11 @@ class ServerDirectory:
         try:
             await finish_in_thread(self._begin, needed)
             yield
+            kept = await finish_in_thread(self.content.end_replacement)
         except BaseException:
             await finish_in_thread(self.content.undo_replacement)
             raise
-        if kept := await finish_in_thread(self.content.end_replacement):
+        if kept:
             _log.warning("the previous data of this k3s server is kept in %s", ", ".join(map(str, kept)))
 
     def recover(self) -> None:

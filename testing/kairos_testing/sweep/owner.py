@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 import shlex
 import time
@@ -114,6 +115,9 @@ async def _run(world: World, advice: str, interrupted: Sequence[str]) -> None:
     outcome = await world.terminal.attempt(*words)
     if outcome.code and (instead := _NAMED_BACKUP.search(outcome.text)):
         await world.terminal.attempt(*instead[1].split(), "--yes")
+    elif outcome.code and "name one from: kairos backup list" in outcome.text:
+        newest = json.loads(await world.terminal.read("backup", "list", "--json"))[0]
+        await world.terminal.attempt("restore", newest["id"], "--yes")
     elif outcome.code and "kairos restore PLACE" in outcome.text and interrupted[0] == "restore":
         await world.terminal.attempt(*interrupted[: interrupted.index("--to")], "--yes")
 
