@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import json
 import shutil
 import sqlite3
@@ -16,6 +17,7 @@ import pytest
 from kairos_engine_k3s.snapshots import delete_expiring_keys
 
 from kairos_core import EngineError, EngineState, Role, SecretStr
+from kairos_sdk.host.data_directory import DataDirectory
 from kairos_sdk.service.supervisor import run_program
 from kairos_testing.database_files import read_leases, write_database
 from kairos_testing.datastores import check_datastore, check_move, datastore_of
@@ -119,6 +121,21 @@ async def test_a_failed_conversion_goes_back_to_sqlite(machine: Make, tmp_path: 
     with pytest.raises(EngineError, match=f"{reason}.* continues with SQLite"):
         await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
     assert await cluster_uid(engine, tmp_path) == before
+    assert [path.name for path in (master.root / SERVER).parent.glob("server*")] == ["server"]
+
+
+async def test_a_conversion_whose_last_step_fails_is_undone_before_k3s_starts(
+    machine: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(_: DataDirectory) -> None:
+        raise OSError(errno.EIO, "Input/output error")
+
+    master = machine("master")
+    engine, _ = await begun(master, role=Role.MASTER)
+    monkeypatch.setattr(DataDirectory, "end_replacement", fail)
+    with pytest.raises(EngineError, match="continues with SQLite"):
+        await datastore_of(engine).prepare_growth(master.plan(Role.CLUSTER_INIT))
+    assert (master.root / SERVER / "db/state.db").exists()
     assert [path.name for path in (master.root / SERVER).parent.glob("server*")] == ["server"]
 
 
