@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 
 from kairos_core import Finding, PeerId, Severity
-from kairos_core.model import Command, Remedy
+from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_fleet.inventory.certificate_expiry import Expiry
 
 OLDEST_MINOR = 31
@@ -119,9 +119,9 @@ def examine_skew(machines: Mapping[PeerId, Machine], masters: Collection[PeerId]
 
     def finding(peers: list[PeerId], problem: str, remedy: str, *, code: str) -> Finding:
         names = _names([machines[peer].name for peer in peers])
-        return Finding(
-            "versions", Severity.WRONG, f"unsupported version skew: Kubernetes on {names} {problem}", remedy, code=code
-        )
+        message = f"unsupported version skew: Kubernetes on {names} {problem}"
+        kind = FindingKind(code, cause=Cause.ANY_PROBLEM)  # such as a halted rollout, whose remedy ends the skew
+        return Finding("versions", Severity.WRONG, message, remedy, kind=kind)
 
     if behind := [peer for peer in masters if minors.get(peer, newest) < newest - 1]:
         problem = f"is more than one minor version older than on another master (1.{newest})"
