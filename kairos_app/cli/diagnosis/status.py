@@ -19,7 +19,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
 from kairos_app.cli.output import print_colored, print_result
 from kairos_core.errors import ControlError
-from kairos_core.system.files import is_present
+lazy from kairos_core.system.files import is_present
 
 if TYPE_CHECKING:
     from kairos_app.api.status import MachineDocument, StatusDocument
