@@ -12,6 +12,7 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
+import weakref
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
@@ -107,6 +108,7 @@ class SqliteStore(LedgerStore):
                 connection.close()
                 raise
             self._connection = connection
+            weakref.finalize(self, connection.close)  # a store that is dropped releases its lock
         return self._connection
 
     def _prepare(self, connection: sqlite3.Connection) -> None:
