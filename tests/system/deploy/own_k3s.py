@@ -6,7 +6,7 @@ import shlex
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
-from tests.system.deploy.conftest import K3S
+from kairos_testing.ssh_site import K3S
 
 TOKEN = "the-owners-password"
 FILES = "/etc/systemd/system/k3s* /etc/systemd/system/*.wants/k3s* /etc/rancher/k3s/config.yaml*"

@@ -17,8 +17,8 @@ from kairos_deploy.builder.wheels import download_wheels
 
 from kairos_testing.kubernetes.conda import install_packages
 from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.ssh_site import ARCH, Site
 from tests.install.test_checked_plugin_changes import wheel
-from tests.system.deploy.conftest import ARCH, Site
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
 

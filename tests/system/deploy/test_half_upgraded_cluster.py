@@ -8,7 +8,7 @@ import pytest
 from kairos_testing.kubernetes import K3sRelease
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
-from tests.system.deploy.conftest import TIMEOUT, UID
+from kairos_testing.ssh_site import TIMEOUT, UID
 from tests.system.deploy.own_k3s import ready_nodes, sh, until_ready
 from tests.system.deploy.test_tutorial import master_of
 from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop, kubernetes_starts

@@ -19,7 +19,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.tools import helm_program
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
-from tests.system.deploy.conftest import TIMEOUT
+from kairos_testing.ssh_site import TIMEOUT
 from tests.system.deploy.test_real_databases import kubectl, until_nodes
 from tests.system.deploy.test_tutorial import diagnosis_on_failure, provide_downloads, require_working_nodes
 from tests.system.deploy.total_loss import (

@@ -16,7 +16,7 @@ from kairos_deploy.builder.conda import pinned_packages
 from kairos_deploy.builder.wheels import download_wheels
 
 from kairos_testing.kubernetes.conda import install_packages
-from tests.system.deploy.conftest import ARCH, ROOT
+from kairos_testing.ssh_site import ARCH, ROOT
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
 

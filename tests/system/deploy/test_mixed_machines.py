@@ -12,7 +12,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from kairos_testing.lab.limits import show_memory
-from tests.system.deploy.conftest import TIMEOUT
+from kairos_testing.ssh_site import TIMEOUT
 from tests.system.deploy.test_masters import add
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from kairos_testing.ssh_site import ARCH, TIMEOUT
 from tests.system.conftest import build_released_wheels
-from tests.system.deploy.conftest import ARCH, TIMEOUT
 from tests.system.deploy.test_upgrade_and_return import (
     builds,
     copy_to_laptop,

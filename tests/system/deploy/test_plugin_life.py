@@ -16,8 +16,8 @@ import pytest
 
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab
+from kairos_testing.ssh_site import ARCH, Site, erase, new_site
 from tests.system.conftest import make_venv, pip_install
-from tests.system.deploy.conftest import ARCH, Site, erase, new_site
 from tests.test_plugin_how_to import README, examples
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]

@@ -11,7 +11,7 @@ import yaml
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
-from tests.system.deploy.conftest import TIMEOUT
+from kairos_testing.ssh_site import TIMEOUT
 from tests.system.deploy.effects_of_changes import check_late_encryption, check_new_backend
 from tests.system.deploy.oidc_provider import ISSUER, OidcProvider
 from tests.system.deploy.test_real_databases import kubectl, until_nodes

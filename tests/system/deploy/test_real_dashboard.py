@@ -8,8 +8,8 @@ import pytest
 
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
+from kairos_testing.ssh_site import TIMEOUT, erase
 from tests.system.browser import FAILURE, STATUS, open_browser
-from tests.system.deploy.conftest import TIMEOUT, erase
 from tests.system.deploy.test_dashboard_clicks import add_machine
 from tests.system.deploy.test_real_databases import kubectl, until_nodes
 from tests.system.deploy.test_tutorial import diagnosis_on_failure

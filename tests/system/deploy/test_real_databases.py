@@ -13,8 +13,8 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import SeaweedFS
+from kairos_testing.ssh_site import TIMEOUT
 from kairos_testing.volumes import claim_object, volume_object
-from tests.system.deploy.conftest import TIMEOUT
 from tests.system.deploy.test_tutorial import diagnosis_on_failure, provide_downloads
 from tests.system.deploy.total_loss import (
     ACCESS_KEY,

@@ -12,8 +12,8 @@ from kairos_images.catalog import REGISTRY
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import BUCKET, SeaweedFS, credentials
+from kairos_testing.ssh_site import TIMEOUT
 from kairos_testing.volumes import fetch_restic, import_host_image
-from tests.system.deploy.conftest import TIMEOUT
 from tests.system.deploy.total_loss import (
     ACCESS_KEY,
     commands_below,

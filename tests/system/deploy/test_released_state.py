@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kairos_testing.kubernetes.kubectl import eventually
-from tests.system.deploy.conftest import K3S, TIMEOUT
+from kairos_testing.ssh_site import K3S, TIMEOUT
 from tests.system.deploy.own_k3s import (
     files_after_hand_back,
     files_of,

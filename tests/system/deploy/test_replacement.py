@@ -9,7 +9,7 @@ import yaml
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab.sshd import add_user, start_sshd
-from tests.system.deploy.conftest import erase
+from kairos_testing.ssh_site import erase
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(1500)]
 

@@ -10,8 +10,8 @@ from kairos_deploy.shipping.repacking import repack
 
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab.limits import limit_cpu, limit_disk, limit_memory, show_memory
+from kairos_testing.ssh_site import ARCH, K3S
 from kairos_testing.webhook import Webhook
-from tests.system.deploy.conftest import ARCH, K3S
 from tests.system.deploy.test_upgrade_and_return import builds
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(5400)]

@@ -15,7 +15,7 @@ from kairos_testing.lab import Lab, LabError
 from kairos_testing.lab.sshd import add_user, start_sshd
 from kairos_testing.lifecycle.archives import build_name, write_archive
 from kairos_testing.small_s3 import SmallS3
-from tests.system.deploy.conftest import ARCH, K3S, ROOT, TIMEOUT, UID
+from kairos_testing.ssh_site import ARCH, K3S, ROOT, TIMEOUT, UID
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1800)]
 

@@ -23,8 +23,8 @@ from kairos_testing.kubernetes.system_packages import fetch_busybox
 from kairos_testing.lab import LabError
 from kairos_testing.ntfy import Ntfy
 from kairos_testing.seaweedfs import SeaweedFS, seaweedfs_program
+from kairos_testing.ssh_site import ROOT
 from kairos_testing.volumes import fetch_restic
-from tests.system.deploy.conftest import ROOT
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
 from tests.system.deploy.total_loss import (
     ACCESS_KEY,

@@ -7,7 +7,7 @@ import pytest
 from kairos_core import __version__
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lifecycle.archives import write_archive
-from tests.system.deploy.conftest import ARCH, K3S
+from kairos_testing.ssh_site import ARCH, K3S
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
 

@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from kairos_testing.lifecycle.archives import write_archive
-from tests.system.deploy.conftest import ARCH
+from kairos_testing.ssh_site import ARCH
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1200)]
 

@@ -13,7 +13,7 @@ from kairos_testing.kubernetes import K3sRelease
 from kairos_testing.kubernetes.images import busybox_files, image_archive
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.system_packages import fetch_busybox
-from tests.system.deploy.conftest import ARCH, ROOT, TIMEOUT
+from kairos_testing.ssh_site import ARCH, ROOT, TIMEOUT
 from tests.system.deploy.total_loss import lose_everything, recovery_phrase, type_in
 from tests.system.engines import older_and_selected
 from tests.system.restic_release import publish_restic

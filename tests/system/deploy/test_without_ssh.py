@@ -14,7 +14,7 @@ from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError, Machine, Output
 from kairos_testing.lab.sshd import HOMES, add_user
-from tests.system.deploy.conftest import ARCH, ROOT, TIMEOUT, UID, Site
+from kairos_testing.ssh_site import ARCH, ROOT, TIMEOUT, UID, Site
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(1500)]
 

@@ -13,7 +13,7 @@ from kairos_testing.kubernetes.k3s_release import K3sRelease
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import Lab
 from kairos_testing.lab.hosting import Hosting
-from tests.system.deploy.conftest import ARCH, new_site
+from kairos_testing.ssh_site import ARCH, new_site
 
 pytestmark = [
     pytest.mark.system,

@@ -8,7 +8,7 @@ import sys
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
 from kairos_testing.seaweedfs import BUCKET, credentials
-from tests.system.deploy.conftest import ROOT, TIMEOUT, erase, new_site
+from kairos_testing.ssh_site import ROOT, TIMEOUT, erase, new_site
 from tests.system.deploy.test_deploy import ON_A_TERMINAL
 
 PAGE = (ROOT / "docs/how-to/outside-copy.md").read_text()
