@@ -18,6 +18,7 @@ TRICK = re.compile(
 )
 
 ALLOWED = {
+    "kairos_app/cli/__init__.py": {"gc.freeze", "gc.set_threshold"},
     "kairos_core/host/memory.py": {"gc.collect", "gc.disable", "gc.enable", "gc.freeze"},
     "kairos_core/host/partial_import.py": {"sys.modules"},
     "kairos_core/registry/providers.py": {"sys.modules"},

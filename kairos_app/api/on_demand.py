@@ -101,6 +101,11 @@ class ClusterBridge(OnDemandBridge):
         """Whether this object has started the bridge."""
         self._user_locks: list[int] = []
 
+    @property
+    def state_files(self) -> tuple[Path, ...]:
+        """The files that change when a bridge that was started on demand is outdated, searches, or is asked to stop."""
+        return tuple(self.directory / name for name in ("bridge.json", "searching", "stop"))
+
     def find(self) -> str | None:
         """Return the API endpoint of the cluster's running bridge, or None. Starts nothing."""
         return str(self._endpoint) if self.is_on_demand else self._find_other()
@@ -113,7 +118,7 @@ class ClusterBridge(OnDemandBridge):
         if not self.is_on_demand and (other := self._find_other()):
             return other
         with _locked(self.directory):
-            if self.is_on_demand and self._is_outdated():
+            if self.is_on_demand and self.is_outdated():
                 self._ask_to_stop("when unused")
             self._user_locks.append(hold(self.directory / "users.lock"))
             if not self.is_on_demand:
@@ -169,7 +174,8 @@ class ClusterBridge(OnDemandBridge):
         endpoints = (Endpoint.parse(f"unix://{path}") for path in bridge_sockets(os.environ))
         return next((str(each) for each in endpoints if bridged_network(each) == self._network), None)
 
-    def _is_outdated(self) -> bool:
+    def is_outdated(self) -> bool:
+        """Return True if the bridge that was started on demand has an older version, or a file that has changed."""
         try:
             version, file, digest = json.loads((self.directory / "bridge.json").read_bytes())
         except OSError, ValueError, TypeError:

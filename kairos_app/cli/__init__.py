@@ -6,7 +6,9 @@ this package are what commands share, also those of plugins.
 
 from __future__ import annotations
 
+import atexit
 import errno
+import gc
 import io
 import os
 import sys
@@ -19,6 +21,9 @@ from kairos_app.cli.options import cluster_option
 from kairos_app.cli.output import printable
 from kairos_core.version import __version__
 
+_GC_THRESHOLD = 30_000
+"""New objects between two collections, instead of 2,000. A higher value keeps more garbage in a long command."""
+
 
 @click.group(cls=LazyGroup, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-v", "--verbose", is_flag=True, help="Print a traceback for errors.")
@@ -26,6 +31,17 @@ from kairos_core.version import __version__
 @click.version_option(__version__, prog_name="kairos")
 def kairos(verbose: bool) -> None:
     """One shared token on every machine, and a Kubernetes cluster grows by itself."""
+
+
+def run_as_program() -> None:
+    """Run `main` in a process of its own. The garbage collector would add a quarter to the time of a short command.
+
+    Most objects are modules and classes, which live until the exit. An agent manages its memory by itself.
+    """
+    if "start" not in sys.argv:
+        gc.set_threshold(_GC_THRESHOLD)
+        atexit.register(gc.freeze)
+    main()
 
 
 def main() -> None:

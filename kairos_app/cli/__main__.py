@@ -1,5 +1,5 @@
 """Runs the `kairos` command as `python -m kairos_app.cli`."""
 
-from kairos_app.cli import main
+from kairos_app.cli import run_as_program
 
-main()
+run_as_program()

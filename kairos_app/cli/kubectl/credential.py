@@ -1,24 +1,27 @@
 """`kairos credential`: kubectl runs it through the `exec` entry of a kubeconfig, and it starts the bridge.
 
-It runs before each kubectl command, so it imports little.
+While a bridge runs, `kairos_app.credential_shortcut` answers most calls instead.
 """
 
 from __future__ import annotations
 
-import json
 import os
 import time
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import click
 
 from kairos_app.api.client import ApiClient
-from kairos_app.api.clusters import Cluster, ClusterNotice, selected_cluster
+from kairos_app.api.clusters import CONFIG_VARIABLE, Cluster, ClusterNotice, config_directories, selected_cluster
 from kairos_app.api.on_demand import ClusterBridge
-from kairos_app.cli.kubectl.exec_entry import API_VERSION, load_credential, save_credential
+from kairos_app.cli.kubectl.exec_entry import credential_file, load_credential, save_credential
 from kairos_app.cli.options import cluster_option
+from kairos_app.credential_shortcut import exec_credential, make_shortcut, shortcut_file
+from kairos_core import version
 from kairos_core.errors import ConfigError, ControlError, KairosError
+from kairos_core.host.files import write_whole
 
 SEARCH_TIMEOUT = 30.0
 """Seconds that kubectl waits for the bridge to find a node."""
@@ -31,9 +34,6 @@ PORT_TIMEOUT = 45.0
 
 POLL = 0.05
 """Seconds between two checks of the bridge's port."""
-
-CALL_AGAIN = 60
-"""Seconds after which a client that keeps running, such as k9s, calls again, and so restarts a stopped bridge."""
 
 
 @click.command("credential")
@@ -61,9 +61,21 @@ def credential() -> None:
     elif time.time() > saved["renew_at"]:
         with suppress(KairosError):  # the old certificate may still be valid
             saved = _fetch(cluster, endpoint)
-    expiry = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() + CALL_AGAIN))
-    status = {**saved["status"], "expirationTimestamp": expiry}
-    click.echo(json.dumps({"apiVersion": API_VERSION, "kind": "ExecCredential", "status": status}))
+    _save_shortcut(cluster, bridge, endpoint)
+    click.echo(exec_credential(saved["status"]))
+
+
+def _save_shortcut(cluster: Cluster, bridge: ClusterBridge, endpoint: str) -> None:
+    """Let the next calls skip this command. An outdated bridge needs it, to be replaced once it is unused."""
+    if os.environ.get(CONFIG_VARIABLE) or (bridge.is_on_demand and bridge.is_outdated()):
+        return
+    directories = config_directories()
+    pointers = (each / f"{cluster.name}.path" for each in directories)
+    paths = (cluster.file, *directories, *pointers, *bridge.state_files, Path(version.__file__))
+    files = [str(each.absolute()) for each in paths]
+    shortcut = make_shortcut(endpoint.removeprefix("unix://"), str(credential_file(cluster)), files)
+    with suppress(OSError):  # kubectl is then only slower
+        write_whole(Path(shortcut_file(cluster.name)), shortcut)
 
 
 def _dht_advice() -> str:

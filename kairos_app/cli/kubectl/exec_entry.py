@@ -17,11 +17,9 @@ from typing import Any
 
 from kairos_app.api.clusters import Cluster, cache_directory, cluster_of
 from kairos_app.api.status import StatusDocument
+from kairos_app.credential_shortcut import API_VERSION
 from kairos_core.errors import ConfigError
 from kairos_sdk.system.variables import variables_to_save
-
-API_VERSION = "client.authentication.k8s.io/v1beta1"
-"""Every kubectl knows this version; v1 needs 1.22."""
 
 RETRY_RENEWAL = 3600.0
 """Seconds between two attempts to replace a certificate that is in the last third of its life."""
@@ -63,14 +61,15 @@ def with_exec_entry(kubeconfig: str, status: StatusDocument) -> str:
     return format_yaml(config)
 
 
-def _file(cluster: Cluster) -> Path:
+def credential_file(cluster: Cluster) -> Path:
+    """Return the path of the private file with a cluster's credential."""
     return cache_directory() / f"{cluster.name}-{cluster.network()[0][:8]}.credential"
 
 
 def load_credential(cluster: Cluster) -> dict[str, Any] | None:
     """Return the saved `status` of an ExecCredential and its time `renew_at`; None if there is no valid file."""
     with suppress(OSError, ValueError, LookupError, TypeError):
-        saved = json.loads(_file(cluster).read_bytes())
+        saved = json.loads(credential_file(cluster).read_bytes())
         return {"status": dict(saved["status"]), "renew_at": float(saved["renew_at"])}
     return None
 
@@ -85,7 +84,7 @@ def save_credential(cluster: Cluster, kubeconfig: str) -> dict[str, Any]:
             saved = _credential_of(parse(kubeconfig)["users"][0]["user"])
         except LookupError, TypeError, ValueError:
             raise NotAKubeconfig("it has no valid client certificate") from None
-    file = _file(cluster)
+    file = credential_file(cluster)
     try:
         file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         write_whole(file, json.dumps(saved).encode())
