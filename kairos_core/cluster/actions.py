@@ -62,6 +62,7 @@ class Actions:
     local: LocalState
     publish: tuple[Publication, ...] = ()
     plan: NodePlan | None = None
+    expected: NodePlan | None = None  # the first plan, while only its `join` is unknown
     dismiss: bool = False  # remove Kubernetes from this machine
     stop: bool = False  # stop Kubernetes on this machine, but keep its data
     expel: tuple[NodeRemoval, ...] = ()  # drain and remove these nodes

@@ -97,6 +97,12 @@ class Engine(ABC):
         Returns when Kubernetes is starting, without waiting until it is ready. Raises EngineError.
         """
 
+    async def prepare(self, plan: NodePlan) -> None:  # noqa: B027 - optional
+        """Do the slow parts of `apply`, such as a download, but start nothing. Raises EngineError.
+
+        A new machine calls this at most once, while it waits for the first master. So `plan.join` is a placeholder.
+        """
+
     @abstractmethod
     async def status(self) -> EngineStatus:
         """Return the state of Kubernetes. Must be cheap enough to call every second. Report failure as a state; never

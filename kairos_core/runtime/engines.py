@@ -81,9 +81,11 @@ class EngineRunner:
         self._changing = asyncio.Lock()
         self._engine = engine
         self._plan: NodePlan | None = None
+        self._expected: NodePlan | None = None
         self._servers: tuple[Address, ...] = ()
         self._is_dismissing = self._is_stopping = self._was_installed = False
         self._new_plan = asyncio.Event()
+        self._has_news = asyncio.Event()  # of a request, or of an expected plan
         self._maintenances: list[_Maintenance] = []
 
     @property
@@ -111,6 +113,11 @@ class EngineRunner:
             if is_other or plan.new_cluster or self._is_stopping:
                 self.status = EngineStatus(EngineState.STARTING)  # a ready Kubernetes still runs the old plan
             self._request(plan=plan)
+
+    def expect(self, plan: NodePlan) -> None:
+        """Let the engine prepare for its first plan, which is not complete yet. Does nothing after any request."""
+        self._expected = plan
+        self._has_news.set()
 
     def apply_again(self) -> None:
         """Apply the current Kubernetes configuration again."""
@@ -148,6 +155,7 @@ class EngineRunner:
         self.restored = None
         self._is_dismissing = self.is_dismissed = self._is_stopping = self.is_stopped = False
         self._new_plan.set()
+        self._has_news.set()
 
     @contextlib.asynccontextmanager
     async def maintenance(self, message: str) -> AsyncIterator[None]:
@@ -202,6 +210,9 @@ class EngineRunner:
     async def _run(self) -> None:
         with contextlib.suppress(Exception):  # engine errors are reported when a plan is applied
             self._was_installed = await self._engine.service() is not None
+        await self._has_news.wait()
+        if self._expected is not None and not self._new_plan.is_set():
+            await self._prepare_engine(self._expected)
         await self._new_plan.wait()
         slowest = 0.0
         while True:
@@ -224,6 +235,14 @@ class EngineRunner:
             slowest = max(0.9 * slowest, time.monotonic() - began)
             pause = LOOK_RUNNING if is_steady else min(LOOK_RUNNING, max(LOOK_STARTING, REST * slowest))
             await wait_until_set(self._new_plan, pause)
+
+    async def _prepare_engine(self, plan: NodePlan) -> None:
+        try:
+            if not await self._obstacle(plan):
+                async with self._reporting_progress():
+                    await self._engine.prepare(plan)
+        except Exception as error:  # `apply` tries again, and reports it
+            logger.debug("cannot prepare Kubernetes yet: %s", error)
 
     async def _wait_for_request(self) -> None:
         if self._restore is not None and self._restore.origin not in self._snapshots:
@@ -318,9 +337,12 @@ class EngineRunner:
             return self._failed(f"the engine failed with {error!r}; see the agent's log")
         return True
 
+    async def _obstacle(self, plan: NodePlan) -> Finding | None:
+        return await self._engine.foreign_kubernetes([plan]) or await self._engine.missing_disk(plan)
+
     async def _prepare(self, plan: NodePlan) -> None:
         """Let the jobs prepare the machine, unless the engine objects. They may replace its binary and images."""
-        if finding := await self._engine.foreign_kubernetes([plan]) or await self._engine.missing_disk(plan):
+        if finding := await self._obstacle(plan):
             raise _BlockedError(finding)
         for prepare in self.preparations:
             await prepare(plan)
@@ -328,9 +350,14 @@ class EngineRunner:
     async def _applied(self, plan: NodePlan) -> None:
         """Apply a Kubernetes configuration and report its progress, such as a download. Raises the engine's errors."""
         await self._prepare(plan)
+        async with self._reporting_progress():
+            await (self.restarts or self._engine).apply(plan)
+
+    @contextlib.asynccontextmanager
+    async def _reporting_progress(self) -> AsyncIterator[None]:
         watching = asyncio.create_task(self._watch())
         try:
-            await (self.restarts or self._engine).apply(plan)
+            yield
         finally:
             watching.cancel()
             await asyncio.gather(watching, return_exceptions=True)
@@ -344,7 +371,7 @@ class EngineRunner:
             await asyncio.sleep(LOOK_APPLYING)
             with contextlib.suppress(Exception):  # engine errors are reported when the plan is applied
                 status = await self._engine.status()
-                if status.state is EngineState.STARTING:
+                if status.state is EngineState.STARTING and self._plan is not None:
                     self._set(status)
 
     def _failed(self, reason: str, finding: Finding | None = None) -> bool:

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from kairos_core import Drop, Engine, ProtocolError
-from kairos_core.system.files import commit
+from kairos_core.system.files import commit, committing
 from kairos_sdk.blobs.eviction import kubelet_reserve
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
@@ -140,7 +140,8 @@ class BlobStore:
                 return False
             if await asyncio.to_thread(file_digest, self.path(blob)) == blob.digest:
                 with suppress(OSError):
-                    os.utime(self.path(blob))
+                    if self.path(blob).stat().st_nlink == 1:  # the time of a linked file is its owner's
+                        os.utime(self.path(blob))
                 return self.has(blob)
             self.remove(blob)
         return False
@@ -232,6 +233,24 @@ class BlobStore:
         with disk_errors(f"write to {self.directory}"):
             await finish_in_thread(move)
         self._account(growth)
+
+    async def link(self, blob: Blob, file: Path) -> bool:
+        """Store a verified file as a hard link, also in place of a copy. Return False if that is not possible."""
+
+        def replace() -> None:
+            make_directory(self.directory)
+            draft.unlink(missing_ok=True)
+            with committing(draft, self.path(blob)):
+                draft.hardlink_to(file.resolve())
+
+        draft = self.directory / f"{blob.digest}.link"
+        growth = blob.size - _size(self.path(blob))
+        try:
+            await finish_in_thread(replace)
+        except OSError:  # as on another file system
+            return False
+        self._account(growth)
+        return True
 
     def remove(self, blob: Blob) -> None:
         """Delete a file, if possible."""

@@ -33,6 +33,9 @@ from kairos_sdk.text import clean
 CHECKSUMS = "SHA256SUMS"
 SUMMARY = "kairos-fetch.json"
 
+BROUGHT_RELEASE = "/opt/kairos/k3s"
+"""The directory on a machine to which `kairos deploy` copies k3s. It replaces the files there, and never edits them."""
+
 IMAGE_PREFIX = "image-"
 """Starts the name of an archive with one container image that is not part of the engine's release."""
 

@@ -54,6 +54,7 @@ class Service:
     `backdated` is a file whose modification time is set to 0 before every start, if it exists.
     With `needs_home`, systemd sets $HOME to root's directory, from the service's next start.
     `mounts` is a file that lists directories. The init system starts the service only if those in fstab are mounted.
+    `interface` is a network interface that the agent creates. After a boot, systemd waits some time for it.
     """
 
     name: str
@@ -70,11 +71,18 @@ class Service:
     needs_home: bool = False
     mounts: str = ""
     login_prefix: str = ""
+    interface: str = ""
 
     def mounts_command(self, *, waits: bool) -> tuple[str, ...]:
         """Return a command that fails, or `waits`, while one of the `mounts` is missing; empty if there are none."""
         check = f"until ({_CHECK_MOUNTS}) 2>/dev/null; do sleep 1; done" if waits else _CHECK_MOUNTS
         return ("/bin/sh", "-c", check, "sh", self.mounts, "/etc/fstab") if self.mounts else ()
+
+    @property
+    def interface_command(self) -> tuple[str, ...]:
+        """A command that waits up to 30 s for the `interface`, and never fails; empty if there is none."""
+        script = 'for _ in $(seq 30); do test -e "/sys/class/net/$1" && break; sleep 1; done'
+        return ("/bin/sh", "-c", script, "sh", self.interface) if self.interface else ()
 
     @property
     def guard_command(self) -> tuple[str, ...]:

@@ -137,6 +137,8 @@ class Systemd(Supervisor):
         copy = self.environment_file(service, f"{unit}.d/kairos.env")
         # RequiresMountsFor= would give up after 90 s, and not notice a disk that comes later.
         wait = f"ExecStartPre={format_command(service.mounts_command(waits=True))}\n" if service.mounts else ""
+        # Without its interface, k3s hangs in a connection for 10 s, and delays the agent's restart of it.
+        wait += f"ExecStartPre=-{format_command(service.interface_command)}\n" if service.interface else ""
         drop_in = _DROP_IN.format(mark=MARK, wait=wait, settings=_format_settings(service, program, copy.path))
         if service.needs_home:
             # Only the drop-in has it: a changed unit would restart Kubernetes when the agent changes its version.

@@ -104,6 +104,14 @@ def test_a_worker_reports_that_it_waits_for_the_master_and_then_for_the_join_tok
     assert actions.plan.role is Role.WORKER
 
 
+def test_a_machine_prepares_kubernetes_only_while_the_first_master_creates_a_new_cluster() -> None:
+    waiting = reconcile(view(B), spec(), local(DECISION), MOMENT)
+    assert (waiting.plan, waiting.expected.role) == (None, Role.WORKER)
+    running = view(B, servers=(ApiServer(A, "kairos-1", "10.1.0.5"),))
+    for state in (running, view(B, alive=frozenset((B, C)))):
+        assert reconcile(state, spec(), local(DECISION), MOMENT).expected is None
+
+
 def test_workers_and_masters_join_with_different_tokens() -> None:
     tokens = {"join_token": JoinToken(SecretStr("masters")), "worker_token": SecretStr("workers")}
     servers = (ApiServer(A, "kairos-1", "10.1.0.5"),)

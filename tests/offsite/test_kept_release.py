@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from kairos_sdk.engine.release_directory import ReleaseDirectory
+from kairos_sdk.engine.release_directory import BROUGHT_RELEASE, ReleaseDirectory
 from kairos_testing.agents import Agent
 from kairos_testing.lifecycle.conditions.offline import IMPORTS, SOURCE, OfflineK3s
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
@@ -26,7 +26,7 @@ async def start(lab):
     return cluster
 
 
-async def add(cluster, *, is_given=False, can_download=False):
+async def add(cluster, *, is_given=False, can_download=False, source=SOURCE):
     """Start a machine whose file pins OLD."""
     node = Agent(await cluster.lab.add(f"node-{len(cluster.lab.machines)}"))
     install = {"version": OLD, "url": "file:///mirror"}
@@ -35,7 +35,9 @@ async def add(cluster, *, is_given=False, can_download=False):
     if is_given:
         await OfflineK3s().install(node.machine, OLD)
         node.machine.path(f"{SOURCE}/image-shop.tar").write_text("shop")
-        install["source"] = SOURCE
+        node.machine.path(source).parent.mkdir(parents=True, exist_ok=True)
+        node.machine.path(SOURCE).rename(node.machine.path(source))
+        install["source"] = source
     node.configure(cluster.network.cloud_config(sections={"k3s": {"install": install}}))
     await node.start()
     cluster.nodes.append(node)
@@ -62,6 +64,25 @@ def stored_images(node):
 def copied(cluster):
     written = (each.name for each in cluster.s3.changes() if each.sha256)
     return [name for name in written if "/setup/" in name and name.endswith(".age")]
+
+
+async def deployed_machines(lab):
+    cluster = await start(lab)
+    master, worker = [await add(cluster, is_given=True, source=BROUGHT_RELEASE) for _ in range(2)]
+    await asyncio.sleep(120)
+
+    def copies(node):
+        places = (node.machine.path(each) for each in ("/opt", "/var/lib"))
+        files = (each for place in places for each in place.rglob("*") if each.is_file() and "arm64" not in each.name)
+        return len({each.stat().st_ino for each in files if each.read_bytes().startswith(b"images of")})
+
+    assert imported(worker) == {f"images of {OLD}", "shop"}
+    found = copies(master), copies(worker)
+    assert found == (2, 1), found
+
+
+def test_a_worker_has_one_copy_of_the_release_that_deploy_has_brought_and_a_master_a_spare_one():
+    run(deployed_machines, seed=1)
 
 
 async def later_machines(lab):

@@ -69,6 +69,24 @@ async def test_kubernetes_is_not_started_before_it_has_a_configuration(run):
     assert runner.status.state is EngineState.ABSENT
 
 
+async def test_an_expected_plan_is_prepared_once_and_a_failure_of_that_does_not_hinder_the_start(run):
+    engine, prepared = FakeEngine(), asyncio.Queue()
+
+    async def prepare(plan):
+        prepared.put_nowait(plan)
+        raise EngineError("no download")
+
+    engine.prepare = prepare
+    runner, reported, until = run(engine)
+    runner.expect(PLAN)
+    assert await asyncio.wait_for(prepared.get(), 5) == PLAN
+    assert (engine.plans, reported) == ([], [])
+    runner.expect(PLAN)
+    runner.follow(PLAN)
+    await until(EngineState.READY)
+    assert prepared.empty()
+
+
 async def test_an_unchanged_kubernetes_configuration_is_applied_only_once(run):
     engine = FakeEngine(delay=3)
     runner, reported, until = run(engine)

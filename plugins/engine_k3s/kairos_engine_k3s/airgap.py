@@ -14,11 +14,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from kairos_core import EngineError
-from kairos_engine_k3s.launch import IMPORT_CACHE, IMPORTS
+from kairos_core.system import user_id
+from kairos_core.system.files import sync_to_disk
+from kairos_engine_k3s.launch import IMPORT_CACHE, IMPORTS, LAST_IMPORT
 from kairos_engine_k3s.release import Assets, parse_sums
 from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
-from kairos_sdk.engine.release_directory import IMAGE_PREFIX, ReleaseDirectory
+from kairos_sdk.engine.release_directory import BROUGHT_RELEASE, IMAGE_PREFIX, ReleaseDirectory
 from kairos_sdk.errors import OperationError
+from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.partial_download import InvalidReleaseError, check_disk_space
 from kairos_sdk.service.installed_files import Disk
 
@@ -58,13 +61,14 @@ def _find(source: Path, names: Sequence[str], assets: Assets) -> Path | None:
 def copy_verified(file: Path, draft: Path, assets: Assets, stopped: threading.Event) -> None:
     """Copy a k3s release file to a temporary file (`draft`) and sync it to disk. An error deletes the copy.
 
+    A file that `kairos deploy` has brought is linked if possible, because nobody else changes it.
     Uses a checksum file next to the original, if any. Raises InvalidReleaseError on a mismatch, else EngineError.
     """
     expected = _expected(file, assets)
     try:
         draft.parent.mkdir(parents=True, exist_ok=True)
-        check_disk_space(draft.parent, file.stat().st_size)
-        found = _copy(file, draft, stopped)
+        draft.unlink(missing_ok=True)  # it may be a link to the original
+        found = file_digest(draft) if _link_if_ours(file, draft) else _copy(file, draft, stopped)
         if expected not in (None, found):
             raise InvalidReleaseError(
                 f"{file} is damaged: its SHA-256 is {found}, but the checksum file {assets.sums} says {expected}. Copy "
@@ -144,12 +148,22 @@ def enable_import_cache(data_directory: str, disk: Disk) -> None:
         disk.path(f"{data_directory}/{IMPORT_CACHE}").touch(0o600, exist_ok=False)
 
 
+def let_kubelet_wait(data_directory: str, disk: Disk) -> None:
+    """Make a new node import all its archives before it is Ready.
+
+    Its first pods would otherwise find no image, and try a registry, or wait 10 s and more for their next attempt.
+    """
+    with contextlib.suppress(OSError):
+        disk.path(f"{data_directory}/{LAST_IMPORT}").touch(0o600)
+
+
 def has_archives(data_directory: str, disk: Disk) -> bool:
     """Return True if k3s has files from which it imports images, or if that is unknown."""
     try:
-        return any(not name.startswith(".") for name in os.listdir(disk.path(f"{data_directory}/{IMPORTS}")))
+        names = os.listdir(disk.path(f"{data_directory}/{IMPORTS}"))
     except OSError as error:
         return not isinstance(error, FileNotFoundError)
+    return any(not name.startswith(".") and f"{IMPORTS}/{name}" != LAST_IMPORT for name in names)
 
 
 def _expected(file: Path, assets: Assets) -> str | None:
@@ -162,7 +176,24 @@ def _expected(file: Path, assets: Assets) -> str | None:
         raise EngineError(f"cannot read {sums}: {error.strerror}. Copy it again, or remove it.") from None
 
 
+def is_intact(file: Path, assets: Assets) -> bool:
+    """Return False if the checksum file beside a file has another hash for it. Raises EngineError, OSError."""
+    return _expected(file, assets) in (None, file_digest(file))
+
+
+def _link_if_ours(file: Path, draft: Path) -> bool:
+    if not str(file.parent).endswith(BROUGHT_RELEASE) or file.stat().st_uid != user_id():
+        return False
+    try:
+        draft.hardlink_to(file.resolve())
+    except OSError:  # another file system
+        return False
+    sync_to_disk(draft)
+    return True
+
+
 def _copy(file: Path, draft: Path, stopped: threading.Event) -> str:
+    check_disk_space(draft.parent, file.stat().st_size)
     digest = hashlib.sha256()
     descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600)
     with open(descriptor, "wb") as output, file.open("rb") as original:

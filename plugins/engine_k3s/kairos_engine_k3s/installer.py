@@ -24,9 +24,10 @@ from kairos_engine_k3s.binary import (
     program_version,
     put_program,
     remove_partial_downloads,
+    unpack_program,
 )
 from kairos_engine_k3s.effects import version_change
-from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, NEVER_READY, VERSION_SETTING
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, LAST_IMPORT, NEVER_READY, VERSION_SETTING
 from kairos_engine_k3s.release import (
     CHANNELS,
     RELEASES,
@@ -108,9 +109,11 @@ class Installer:
             return list(version_change(self._install.version, installed))
         return []
 
-    async def note_ready(self) -> None:
+    async def note_ready(self, data_directory: str) -> None:
         """Record that k3s has been ready. Raises EngineError."""
         if self._may_be_new:
+            with suppress(EngineError):  # the user's directory of images may be read-only
+                await asyncio.to_thread(self._disk.remove, f"{data_directory}/{LAST_IMPORT}")
             await asyncio.to_thread(self._disk.remove, NEVER_READY)
             self._may_be_new = False
 
@@ -142,6 +145,18 @@ class Installer:
             with suppress(EngineError):  # a full disk must not stop k3s
                 await finish_in_thread(self._disk.write, File(VERSION_SETTING, self._install.version))
         return program
+
+    async def provide_early(self, data_directory: str) -> None:
+        """Provide k3s and its images, and unpack k3s, unless it has run here. Raises EngineError.
+
+        Without `install.version`, the masters decide on the version, so nothing is installed before they run.
+        """
+        if not self._install.version or await asyncio.to_thread(self.has_run):
+            return
+        program = await self.provide_program()
+        await finish_in_thread(partial(self._disk.remember, data_directory=data_directory))  # for the removal
+        await self.provide_images(data_directory)
+        await unpack_program(program, self._disk.path(data_directory))
 
     async def _find_or_install(self) -> str:
         from kairos_engine_k3s.airgap import program_in  # noqa: PLC0415 - a node may never run Kubernetes
@@ -192,6 +207,8 @@ class Installer:
                 await in_thread(partial(copy, archive, data_directory, disk, self._assets))
         if has_upgrade_images or further or (await asyncio.to_thread(disk.state)).images:
             await asyncio.to_thread(airgap.enable_import_cache, data_directory, disk)
+            if await asyncio.to_thread(disk.path(NEVER_READY).exists):
+                await asyncio.to_thread(airgap.let_kubelet_wait, data_directory, disk)
 
     def _is_setting_late(self) -> bool:
         """Return True if `install.version` has got a new value since k3s was ready. Raises EngineError."""

@@ -59,6 +59,9 @@ AGENT_TOKEN = "K3S_AGENT_TOKEN"  # noqa: S105 - the name of a variable
 DATA_DIRECTORY = "/var/lib/rancher/k3s"
 IMPORTS = "agent/images"
 """The subdirectory of the data directory from which k3s imports archives of images."""
+LAST_IMPORT = f"{IMPORTS}/zz-kairos.txt"
+"""An empty list of images, whose name sorts last. k3s starts its kubelet when it begins with its last file there."""
+
 IMPORT_CACHE = f"{IMPORTS}/.cache.json"
 """The file in the data directory in which k3s lists the archives of images that it has imported."""
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
@@ -180,6 +183,7 @@ class Launch:
     @property
     def definition(self) -> Service:
         has_data = self.is_server and not self.has_external_database
+        is_in_vpn = "KAIROS_INTERFACE" in self.environment
         return Service(
             self.service,
             as_in_config(self.arguments, self.config_keys),
@@ -193,6 +197,7 @@ class Launch:
             backdated=self.passwords if self.is_server else "",
             needs_home=True,  # as in k3s' own unit, so that S3 snapshots find /root/.aws
             mounts=self.mounts,
+            interface=(argument_value(self.effective, "flannel-iface") or "") if is_in_vpn else "",
             # A server copies its proxy into each Job for Helm. Source: k3s-io/helm-controller, `setProxyEnv`.
             login_prefix="CONTAINERD_" if self.is_server else "",
         )

@@ -38,7 +38,7 @@ DATA = (
 """The subdirectories of k3s' data directory that are deleted, including the copies of `server` that Kairos has made.
 
 `storage`, with the pods' local volumes, is kept."""
-OWN_ARCHIVES = ("kairos-*", ".*.new")
+OWN_ARCHIVES = ("kairos-*", "*-kairos.txt", ".*.new")
 """Kairos' copies among the archives of images, and the incomplete ones. The user's may be the site's only copies."""
 OWN_DISKS = (
     *("agent", "agent/containerd", "agent/containerd/io.containerd.*", "agent/kubelet"),

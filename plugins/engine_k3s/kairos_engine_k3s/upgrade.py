@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kairos_core import EngineError, ReleaseFile
 from kairos_core.interfaces.upgrade import MirrorScope
-from kairos_engine_k3s.airgap import further_images_in, images_in, program_in
+from kairos_engine_k3s.airgap import further_images_in, images_in, is_intact, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import IMPORTS, VERSION_SETTING
 from kairos_engine_k3s.release import (
@@ -120,10 +120,16 @@ class K3sUpgrader(BinaryUpgrader):
             return {}
         further = further_images_in(self._source, self._assets)
         files = {"k3s": program, **{each.name: each for each in further}}
-        is_current = filecmp.cmp(given, program) if given and given.is_file() else not self.ordered
-        if archive and is_current:
+        if archive and self._is_installed(given, program):
             files[f"images.{archive.name.partition('.')[2]}"] = archive
         return files
+
+    def _is_installed(self, given: Path | None, program: Path) -> bool:
+        if given is None or not given.is_file():
+            return not self.ordered
+        if given != program and given.samefile(program):  # `cp` of another k3s would have changed both links
+            return is_intact(given, self._assets)
+        return filecmp.cmp(given, program)
 
     def expected_version(self) -> str:
         return self.ordered or self.disk.read(VERSION_SETTING) or ""

@@ -10,6 +10,7 @@ from kairos_engine_k3s.launch import HOME
 from kairos_engine_k3s.release import assets_of
 
 from kairos_core import EngineError
+from kairos_sdk.engine.release_directory import BROUGHT_RELEASE
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.installed_files import Disk
 
@@ -74,6 +75,22 @@ def test_a_file_with_the_right_checksum_is_copied_with_mode_0600(release: Path, 
     add_sum(release, "k3s", hashlib.sha256(b"a program").hexdigest())
     copy(release / "k3s", draft)
     assert (draft.read_bytes(), draft.stat().st_mode & 0o777) == (b"a program", 0o600)
+
+
+def test_only_the_files_that_deploy_has_brought_are_linked_and_they_are_verified_too(
+    release: Path, draft: Path
+) -> None:
+    copy(release / "k3s", draft)
+    assert not draft.samefile(release / "k3s")
+    brought = Path(f"{release.parent}{BROUGHT_RELEASE}")
+    brought.parent.mkdir(parents=True)
+    release.rename(brought)
+    copy(brought / "k3s", draft)
+    assert draft.samefile(brought / "k3s")
+    add_sum(brought, "k3s", "1" * 64)
+    with pytest.raises(InvalidReleaseError, match="is damaged"):
+        copy(brought / "k3s", draft)
+    assert (draft.exists(), (brought / "k3s").read_bytes()) == (False, b"a program")
 
 
 def test_a_file_without_a_checksum_is_copied_unverified(release: Path, draft: Path) -> None:

@@ -13,7 +13,7 @@ import pytest
 from kairos_engine_k3s import K3sEngine, ServerSettings, download, installer
 from kairos_engine_k3s.binary import PROGRAM
 from kairos_engine_k3s.installer import Installer
-from kairos_engine_k3s.launch import HOME
+from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, LAST_IMPORT
 from kairos_engine_k3s.preflight import examine_version
 from kairos_engine_k3s.settings import Install
 
@@ -102,6 +102,25 @@ async def test_a_machine_that_joins_does_not_install_a_newer_minor_version_than_
     with pytest.raises(EngineError, match="newer than the masters' version"):
         await installer.provide_program()
     assert releases.asked == []
+
+
+@pytest.mark.parametrize(("values", "is_early"), [({"version": NEW}, True), ({"channel": "stable"}, False)])
+async def test_k3s_is_installed_before_the_master_runs_only_if_its_version_is_set(disk, releases, values, is_early):
+    await made(disk, releases, **values).provide_early(DATA_DIRECTORY)
+    assert disk.path(PROGRAM).exists() is is_early
+
+
+async def test_only_a_new_node_imports_its_images_before_it_is_ready(disk: Disk, releases: Releases) -> None:
+    source = there(disk, NEW, "/media/stick/k3s").parent
+    (source / "k3s-airgap-images-amd64.tar").write_text("images")
+    installer = made(disk, source=source)
+    await installer.provide_program()
+    await installer.provide_images(DATA_DIRECTORY)
+    last = disk.path(f"{DATA_DIRECTORY}/{LAST_IMPORT}")
+    assert (max(last.parent.iterdir()), last.read_text()) == (last, "")
+    await installer.note_ready(DATA_DIRECTORY)
+    await installer.provide_images(DATA_DIRECTORY)
+    assert not last.exists()
 
 
 async def test_setting_a_release_channel_never_upgrades_an_installed_k3s(disk: Disk, releases: Releases) -> None:
@@ -374,7 +393,7 @@ async def test_a_changed_setting_does_not_replace_a_k3s_that_has_been_ready(
     installer = made(disk, releases, version=first)
     await installer.provide_program()
     disk.remember(service="k3s")
-    await installer.note_ready()
+    await installer.note_ready(DATA_DIRECTORY)
     installer = made(disk, releases, version=second)
     for _ in range(2):
         assert Path(await installer.provide_program()).read_bytes() == script(first)

@@ -22,6 +22,7 @@ from typing import Any
 import yaml
 
 from kairos_core.kubernetes.objects import KINDS, path_of
+from kairos_testing.k3s import running_version
 from kairos_testing.k3s.kubeconfig import Administrator
 
 BUDGET = "stand-in/budget"
@@ -38,6 +39,7 @@ _FLAGS = {
         **dict.fromkeys(("output", "raw", "selector", "field-selector"), "value"),
         **dict.fromkeys(("ignore-not-found", "all-namespaces"), "switch"),
     },
+    "version": {"client": "switch"},
     "patch": {"type": "value", "patch": "value"},
     "create": {"filename": "value"},
     "delete": {"ignore-not-found": "switch", "wait": "switch", "timeout": "time", "now": "switch"},
@@ -72,6 +74,9 @@ def kubectl(argv: Sequence[str], default: Path, *, others: Sequence[str] = ()) -
     """Run a kubectl command and return its exit code. `others` lists extra resource kinds, which are always empty."""
     try:
         line = parse(argv)
+        if line.words == ["version"] and line.is_on("client"):
+            print(f"Client Version: {running_version()}")
+            return 0
         file = Path(line.flags.get("kubeconfig") or os.environ.get("KUBECONFIG") or default)
         _run(line, Cluster(Administrator.read(file)), others)
     except KubectlError as error:

@@ -162,21 +162,26 @@ class KeptRelease:
         return True
 
     async def _store(self, path: Path) -> Blob:
-        """Copy a file into the store. A link would let the store change the times that decide about imports."""
+        """Put a file into the store. A master keeps a second copy against damage, and a worker only a link."""
         with disk_errors(f"read {path}"):
             state = await asyncio.to_thread(path.stat)
             key = path, state.st_size, state.st_mtime_ns
             if key in self._stored and self.store.has(self._stored[key]):
                 return self._stored[key]
             # An original that the disk has damaged since must not become the cluster's release.
-            blob = self._stored.get(key) or await blob_of(path)
-            offset = await self._blobs.upload(blob, 0, b"")
-            while offset < blob.size:
-                if not (data := await asyncio.to_thread(_read_piece, path, offset)):
-                    raise OperationError(f"{path} has changed while it was copied")
-                offset = await self._blobs.upload(blob, offset, data)
+            present = await blob_of(path)
+            blob = self._stored.get(key, present)
+            if self._is_master() or blob != present or not await self.store.link(blob, path):
+                await self._copy(blob, path)
         self._stored[key] = blob
         return blob
+
+    async def _copy(self, blob: Blob, path: Path) -> None:
+        offset = await self._blobs.upload(blob, 0, b"")
+        while offset < blob.size:
+            if not (data := await asyncio.to_thread(_read_piece, path, offset)):
+                raise OperationError(f"{path} has changed while it was copied")
+            offset = await self._blobs.upload(blob, offset, data)
 
     async def _fetch_for_others(self) -> bool:
         """Fetch those of `_for_others` that are not here. Return False if some are still missing."""
