@@ -31,6 +31,9 @@ logger = logging.getLogger(__name__)
 STABLE = 15.0
 """Seconds for which the machine must stay healthy before it keeps a change."""
 
+STABLE_IF_PROVED = 3.0
+"""The same if another machine runs with that change already."""
+
 POLL = 1.0
 """Seconds between two checks."""
 
@@ -75,6 +78,10 @@ class TrialAction(Action):
     @abstractmethod
     def switch(self, order: Order) -> None:
         """Make the prepared change on the disk. Blocks, and raises OSError."""
+
+    async def is_proved(self, order: Order) -> bool:
+        """Return True if another machine has kept the very change that this one is about to make."""
+        return False
 
     def clean_up(self) -> None:
         """Delete the files that are no longer needed after the change. This call blocks, and raises OSError."""
@@ -125,7 +132,7 @@ class TrialAction(Action):
         """Begin this order's trial, unless it exists. Return False if another change must end first."""
         if await self._step(order):
             return True
-        notes = {"order": _name(order), **await self._observe()}
+        notes = {"order": _name(order), "is_proved": await self.is_proved(order), **await self._observe()}
         return await on_disk(self._if_free, self._trial.begin, self.changed_paths(), notes)
 
     async def _close(self) -> None:
@@ -164,6 +171,7 @@ class TrialAction(Action):
         """Wait for the peers and for Kubernetes. The trial is extended only while nothing but its start is missing."""
         began = last_problem = last_connected = time.monotonic()
         watch = StartWatch(began, longest_failure=math.inf if is_back else FAILED_FOR)
+        stable = STABLE_IF_PROVED if before.get("is_proved") else STABLE
         has_connected = False
         logged = ""
         while True:
@@ -192,7 +200,7 @@ class TrialAction(Action):
                     raise OperationError(problem)
                 if now - began >= READY_TIMEOUT:
                     raise too_slow(problem.removeprefix(_NOT_READY))
-            elif now - last_problem >= (POLL if is_back else STABLE):
+            elif now - last_problem >= (POLL if is_back else stable):
                 return
             await asyncio.sleep(POLL)
 

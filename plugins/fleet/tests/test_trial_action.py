@@ -13,7 +13,7 @@ from kairos_fleet.files import write_file
 from kairos_fleet.rollout.state import Step
 
 from kairos_app.install.trial import Trial
-from kairos_core import EngineState, EngineStatus, Member
+from kairos_core import EngineState, EngineStatus, Member, Role
 from kairos_core.host.files import APPLIED_SETTINGS
 from kairos_sdk.errors import OperationError
 
@@ -22,6 +22,8 @@ def settings_action(host, kind=ApplySettings):
     definitions = SimpleNamespace(current=lambda: Definition(uid="ours"))
     fleet = SimpleNamespace(host=host, directory=host.state_directory, loaded_settings=b"", definitions=definitions)
     fleet.trial_lock = threading.Lock()
+    fleet.rollouts = SimpleNamespace(view=lambda: SimpleNamespace(me=None, masters=set(), alive=set()))
+    vars(host).setdefault("cluster_members", list)
     return kind(fleet)
 
 
@@ -72,6 +74,35 @@ async def test_settings_are_not_confirmed_if_the_api_server_then_has_other_data(
     assert trial.step == "pending"
 
 
+@pytest.mark.parametrize(
+    ("me", "done", "is_proved"),
+    [
+        ("second", ["first"], True),
+        ("second", ["master"], False),
+        ("other", ["first"], False),
+        ("master", ["first"], False),
+    ],
+    ids=["after a worker", "after a master", "with other settings", "on a master"],
+)
+async def test_only_a_worker_after_another_one_with_the_same_settings_has_a_short_trial(
+    tmp_path, monkeypatch, me, done, is_proved
+):
+    roles = {"master": Role.MASTER, "first": Role.WORKER, "second": Role.WORKER, "other": Role.WORKER}
+    members = [SimpleNamespace(peer=peer, role=role) for peer, role in roles.items()]
+    action = settings_action(
+        SimpleNamespace(config_paths=(), state_directory=tmp_path, cluster_members=lambda: members)
+    )
+    view = SimpleNamespace(me=me, masters={"master"}, alive=set(roles))
+    view.step = lambda peer, _: Step.DONE if peer in done else Step.APPLYING
+    action._fleet.rollouts = SimpleNamespace(view=lambda: view)
+    (tmp_path / "layers").touch()
+    monkeypatch.setattr("kairos_fleet.apply.action.blob_of", lambda _: "layers")
+    monkeypatch.setattr("kairos_fleet.apply.action.read_layers", lambda _: [SimpleNamespace(selector="other")])
+    monkeypatch.setattr(action, "_fetch", lambda *_: asyncio.sleep(0, tmp_path / "layers"))
+    monkeypatch.setattr(action, "_is_selected", lambda selector, peer: selector == peer)
+    assert await action.is_proved(SimpleNamespace(target={}, source="")) is is_proved
+
+
 async def test_a_rollout_waits_for_the_trial_of_a_first_start(tmp_path, monkeypatch):
     monkeypatch.setattr(trial_action, "POLL", 0)
     trial, action, looks = (
@@ -111,7 +142,8 @@ async def test_settings_are_prepared_again_if_the_role_has_changed_before_the_tu
 async def test_settings_are_applied_again_if_the_role_changes_during_their_trial(tmp_path, monkeypatch):
     action = settings_action(SimpleNamespace(config_paths=(), state_directory=tmp_path))
     order = SimpleNamespace(id="a", attempt=1, target={}, source="")
-    view = SimpleNamespace(me=None, orders={"settings": order}, step=lambda *_: Step.APPLYING)
+    view = SimpleNamespace(me=None, masters=set(), alive=set(), orders={"settings": order})
+    view.step = lambda *_: Step.APPLYING
     action._fleet.rollouts = SimpleNamespace(view=lambda: view)
     write_file(action._prepared, b"")
 

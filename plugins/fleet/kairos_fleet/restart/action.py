@@ -25,7 +25,7 @@ from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.service.supervisor import run_program
 
-NOTICE = 3.0
+NOTICE = 1.0
 """Seconds before the agent stops, in which the other machines learn that its turn has begun."""
 
 STOP_TIMEOUT = 600.0
