@@ -93,7 +93,8 @@ class Adoption:
         is_resumed = any(machine.facts.has("service") for machine in self._machines)
 
         async def survey(machine: Machine) -> None:
-            await self._kairos.stage(machine, ())
+            await self._kairos.upload(machine)
+            await self._kairos.unpack(machine, ())
             report = await machine.ssh.step("survey_k3s", *(["--resumed"] if is_resumed else []))
             self._surveys[machine.name] = Survey.parse(Facts(report).get("result"))
 

@@ -1,7 +1,8 @@
 """One run of `kairos deploy`: check, stage, install, wait, connect, observe.
 
-No machine is changed until all have passed their checks, and none is installed until all have a verified copy. Each
-step starts from what it finds on the machine, so a run resumes an interrupted one.
+No machine is changed until all have passed their checks, and none is installed until all have a tested copy of Kairos,
+and one in each LAN a verified copy of k3s. Each step starts from what it finds on the machine, so a run resumes an
+interrupted one.
 
 The copies are staged in `/opt/kairos/.deploy`, which a failure deletes on all machines. A memory cgroup that was turned
 on and a firewall that was opened stay. A new machine on which the installation fails returns to its earlier state, and
@@ -12,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -21,7 +22,6 @@ import click
 
 from kairos_app.cli.plugins.plugin_commands import plugin_command_names
 from kairos_app.install.added_plugins import find_plugins
-from kairos_app.install.bundled_plugins import agreed_plugins
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.cluster_plugins import read_master_inventories
@@ -32,11 +32,12 @@ from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
 from kairos_deploy.growth import advise, count_masters, remember
 from kairos_deploy.ip_versions import check_ip_versions
+from kairos_deploy.k3s_copies import K3sCopies
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.kept_release import ClusterRelease, approve_files, rebuild_source
 from kairos_deploy.kubectl_access import check_kubectl, set_up_kubectl, wait_for_bridge
-from kairos_deploy.machine import K3S_SOURCE, Machine, on_each, raise_for
+from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
 from kairos_deploy.memory_cgroup import MemoryCgroups
 from kairos_deploy.new_config import Choices, new_config
@@ -46,6 +47,7 @@ from kairos_deploy.processes import DeployError
 from kairos_deploy.readiness import replace_namesakes, wait_for_other_machines, wait_until_ready
 from kairos_deploy.replacements import confirm_replacements
 from kairos_deploy.restic_supply import bring_restic
+from kairos_deploy.staging import Staging
 from kairos_deploy.supported_versions import refuse_old_kairos, refuse_old_members
 from kairos_deploy.updates import (
     find_rejection,
@@ -67,7 +69,6 @@ _JOIN = """\
 p2p:
   minimum_nodes: {}
 """
-_K3S = f"# Written by kairos deploy, which copied k3s here.\nk3s:\n  install:\n    source: {K3S_SOURCE}\n"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -95,6 +96,7 @@ class Deployment:
         self._machines = machines
         self._options = options
         self._kairos = KairosSupply(options.release, find_plugins(options.choices.without), scratch)
+        self._copies = K3sCopies()
         self._inventories: list[object] = []  # of the masters
         self._files: dict[Machine, ConfigFile] = {}  # the cluster's file, as each machine gets it
         self._k3s_choices = options.choices
@@ -131,6 +133,8 @@ class Deployment:
             if bridge.is_new:
                 await bridge.stop()
             raise
+        finally:
+            await self._copies.close()
 
     @property
     def _nodes(self) -> int:
@@ -143,8 +147,6 @@ class Deployment:
                     "systemd is not running for this user, so `kairos bridge` cannot be installed as a service. Omit "
                     "--bridge."
                 )
-            await bridge.start()
-            await self._forget_erased_cluster(bridge)
             has_cluster = not is_new and await self._has_cluster(bridge)
             if any(map(self._gets_other_kairos, self._machines)):
                 await refuse_old_kairos(self._machines, bridge)
@@ -158,7 +160,7 @@ class Deployment:
                 self._inventories = await read_master_inventories(bridge)
             kept = await ClusterRelease.read(bridge) if has_cluster else ClusterRelease()
             k3s = K3sSupply(config, self._k3s_choices, always_bring=self._options.bring_k3s, cluster=kept)
-            await self._stage(changing, config, k3s, has_cluster=has_cluster)
+            await self._stage(changing, config, k3s, bridge, has_cluster=has_cluster)
         except KairosError:
             if is_new:  # no machine has this token, and the next run may have other hosts or options
                 config.path.unlink()
@@ -311,6 +313,8 @@ class Deployment:
             await asyncio.sleep(0.2)
 
     async def _has_cluster(self, bridge: Bridge) -> bool:
+        await bridge.start()
+        await self._forget_erased_cluster(bridge)
         deadline = time.monotonic() + SEARCH_TIME
         while not any(each.status.cluster_id for each in self._machines):
             if await bridge.cluster_id():
@@ -359,42 +363,51 @@ class Deployment:
         confirm_replacements(replaced, self._kairos, deployed, yes=self._options.yes)
 
     async def _stage(
-        self, machines: Sequence[Machine], config: ConfigFile, k3s: K3sSupply, *, has_cluster: bool
+        self, machines: Sequence[Machine], config: ConfigFile, k3s: K3sSupply, bridge: Bridge, *, has_cluster: bool
     ) -> None:
+        """Stage and check the machines. Meanwhile, a new cluster's bridge starts. Raises KairosError."""
         newcomers = [machine for machine in self._machines if not machine.status.cluster_id]
         # Without a quorum in the token, minimum_nodes would change the quorum.
         could_split = has_cluster and config.summary.quorum and len(newcomers) >= config.summary.nodes_to_start
 
+        staging = Staging(kairos=self._kairos, k3s=k3s, copies=self._copies, inventories=self._inventories)
+
         async def stage(machine: Machine) -> None:
-            if self._gets_kairos(machine):
-                await self._kairos.stage(machine, agreed_plugins(self._inventories, "omitted_plugins"))
-            else:
-                await machine.stage_without_kairos()
-            if (wanted := agreed_plugins(self._inventories, "plugins")) and not is_installed(machine):
-                await machine.warn_of_missing_plugins(wanted)
             # The agent reads the others later, because "_" sorts after ".".
-            files = {"kairos.yaml": self._files[machine].text}
-            files |= self._masters.files_for(machine)
-            if await k3s.stage(machine):
-                files["kairos_k3s.yaml"] = _K3S
+            files = {"kairos.yaml": self._files[machine].text} | self._masters.files_for(machine)
             if could_split and machine in newcomers:
                 files["kairos_join.yaml"] = _JOIN.format(len(newcomers) + 1)
-            await machine.stage_config(files)
+            await staging.stage(machine, files, gets_kairos=self._gets_kairos(machine))
 
+        copying = asyncio.create_task(on_each(machines, stage))
+        try:
+            await bridge.start()
+            errors = await copying or await self._examine(machines)
+            raise_for(errors, NOT_INSTALLED if self._cgroups.has_changed_machines else UNCHANGED)
+        except KairosError:
+            await copying
+            await self._copies.close()
+            await on_each(machines, lambda machine: machine.ssh.step("discard"))
+            raise
+        finally:
+            copying.cancel()
+            await asyncio.wait({copying})
+
+    async def _examine(self, staged: Sequence[Machine]) -> Mapping[Machine, KairosError]:
+        """Run the doctor, and wait for the first copies of k3s. No machine is changed before those have arrived."""
         # A node that works is not refused for what the doctor finds.
         doubtful = [machine for machine in self._machines if not machine.status.is_ready]
-        errors = await on_each(machines, stage) or await examine_machines(
-            doubtful, machines, open_firewall=self._options.open_firewall, cgroups=self._cgroups
+        wait = self._copies.wait if self._cgroups.pending else self._copies.wait_if_first  # a reboot ends a copy
+        return await examine_machines(
+            doubtful, staged, open_firewall=self._options.open_firewall, cgroups=self._cgroups, last_check=wait
         )
-        if errors:
-            await on_each(machines, lambda machine: machine.ssh.step("discard"))
-            raise_for(errors, NOT_INSTALLED if self._cgroups.has_changed_machines else UNCHANGED)
 
     async def _install(self, changing: Sequence[Machine], config: ConfigFile, bridge: Bridge) -> None:
         """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
         deployed = DeployedFiles(config.path)
 
         async def commit(machine: Machine) -> None:
+            await self._copies.wait(machine)
             deployed.record({ANY_MACHINE: self._files[machine].text})
             builds = self._kairos.staged_builds(machine)
             record_builds(machine.name, builds | deployed_builds(machine.name))  # a failure can leave either

@@ -12,6 +12,7 @@ from kairos_app.cli.output import printable
 from kairos_core import KairosError
 from kairos_deploy.config_file import RELEASE, ConfigFile
 from kairos_deploy.facts import Facts, disk_problems
+from kairos_deploy.k3s_copies import K3sCopies
 from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
 from kairos_deploy.new_config import Choices, k3s_upgrader
@@ -78,17 +79,20 @@ class K3sSupply:
         self._our_url = choices.releases(config).mirror if is_managed else ""
         self._proxy = config.summary.proxy_variables
         self._source = choices.source
-        self._always_bring = always_bring or choices.source is not None
+        self.always_brings = always_bring or choices.source is not None
         self._lock = asyncio.Lock()
         self._downloads: dict[str, list[Path] | KairosError] = {}
 
-    async def stage(self, machine: Machine) -> bool:
-        """Copy k3s to a machine if needed, and return True if it has a copy. Raises DeployError."""
+    async def stage(self, machine: Machine, copies: K3sCopies) -> bool:
+        """Begin to copy k3s to a machine if needed, and return True if it will have a copy. Raises DeployError.
+
+        Unless `always_brings`, the machine needs its Kairos first, to try a download.
+        """
         facts = machine.facts
         version = self._version
         if self._source and not version:
             machine.say("warning: gets neither Kubernetes nor images from the directory, because it has its own")
-        if not version or (facts.get("k3s") == version and not self._always_bring):
+        if not version or (facts.get("k3s") == version and not self.always_brings):
             return False
         if problem := k3s_upgrader().version_problem(version):
             raise DeployError(f"{problem}. Set k3s.install.version in the cluster's file to a newer version.")
@@ -99,22 +103,17 @@ class K3sSupply:
             )
         if self._comes_from_peers(facts):
             return facts.has("brought-k3s")  # an earlier copy stays in use
-        if not self._always_bring and not facts.has("brought-k3s"):
+        if not self.always_brings and not facts.has("brought-k3s"):
             if not await machine.can_download_k3s(version, self._their_url, self._proxy):
                 machine.say(f"cannot download k3s {version}, so it gets a copy from here")
             elif not await self._has_mirror_with_images(facts.arch):
                 return False
         files = await self._files(facts.arch)
-        # The engine copies the images once more, into k3s' data directory.
+        # The engine copies the files if it cannot link them, and a master keeps a second copy.
         for problem in disk_problems(facts, 2 * sum(file.stat().st_size for file in files) >> 20):
             raise DeployError(problem)
-        await machine.stage_k3s(files)
-        if self._source or self._our_url.startswith("file:"):  # there, a file's place may not tell its version
-            found = Facts(await machine.ssh.step("staged_k3s", files[0].name)).get("k3s")
-            if found != version:
-                raise DeployError(
-                    f"{files[0]} is {f'k3s {found}' if found else 'no k3s for this machine'}, not {version}."
-                )
+        is_unsure = self._source or self._our_url.startswith("file:")  # there, a file's place may not tell its version
+        await copies.start(machine, files, version if is_unsure else "")
         self.brought[facts.arch] = files
         return True
 

@@ -63,7 +63,7 @@ class KairosSupply:
         return self._archives[machine.facts.arch].build
 
     def staged_builds(self, machine: Machine) -> set[str]:
-        """Return the build that `stage` has copied to a machine, if any. It lacks the plugins that fail there."""
+        """Return the build that `unpack` has staged on a machine, if any. It lacks the plugins that fail there."""
         return {self._staged[machine]} if machine in self._staged else set()
 
     def version_for(self, machine: Machine, distribution: str) -> str:
@@ -75,8 +75,15 @@ class KairosSupply:
         package = contents.packages.get(distribution)
         return package.version if package and distribution not in contents.dropped else ""
 
-    async def stage(self, machine: Machine, omitted: Collection[str]) -> None:
-        """Copy Kairos to a machine, and again without the added plugins that fail there. Raises DeployError.
+    async def upload(self, machine: Machine) -> None:
+        """Begin to stage a machine, and copy the archive unless the machine has that build. Raises DeployError."""
+        archive = self._archives[machine.facts.arch]
+        await machine.begin_staging(archive.build)
+        if not machine.has_build(archive):
+            await machine.upload_kairos(archive)
+
+    async def unpack(self, machine: Machine, omitted: Collection[str]) -> None:
+        """Unpack and test the upload, and copy it again without the added plugins that fail. Raises DeployError.
 
         `omitted` has the distributions that the cluster does without.
         """
@@ -86,10 +93,13 @@ class KairosSupply:
         skipped: set[str] = set()
         if unwanted := [name for name in added if name in omitted]:
             machine.say(f"leaving out {', '.join(unwanted)}, as the masters do")
-        while True:
-            self._staged[machine] = archive.build
+        self._staged[machine] = archive.build
+        while not machine.has_build(archive):
             try:
-                return await machine.stage_kairos(archive, omitted)
+                if skipped:
+                    await machine.upload_kairos(archive)
+                await machine.unpack_kairos(archive, omitted)
+                return
             except SelfTestError as error:
                 if not added:
                     raise
@@ -104,6 +114,7 @@ class KairosSupply:
                 machine.say(f"warning: also leaving out {name}, which needs one of these plugins")
             archive = await asyncio.to_thread(describe_archive, shipment.path)
             added = shipment.added
+            self._staged[machine] = archive.build
 
 
 def _refuse_old(archive: Archive) -> None:

@@ -14,13 +14,12 @@ from packaging.utils import canonicalize_name
 
 from kairos_app.cli.output import printable
 from kairos_core import KairosError
-from kairos_deploy.archives import Archive, sha256_of
+from kairos_deploy.archives import Archive
 from kairos_deploy.facts import Facts
 from kairos_deploy.processes import ConnectionLostError, DeployError, Output
 from kairos_deploy.ssh import Connection
 
 STAGE = "/opt/kairos/.deploy"
-K3S_SOURCE = "/opt/kairos/k3s"
 
 PARALLEL = 16
 """Machines that are worked on at the same time. More would overload a jump host, or split the uplink too finely."""
@@ -134,6 +133,8 @@ class Machine:
         self.name = connection.destination
         self.facts = Facts([])
         self.status = AgentStatus()
+        self.has_python = asyncio.Event()  # a Kairos is staged or installed
+        self._staged_build = ""
         self._width = width
         self._said = ""
 
@@ -168,19 +169,23 @@ class Machine:
         """The command with which the user can run the doctor on this machine."""
         return self.ssh.shell_command(f"{self.facts.kairos} doctor", as_root=True)
 
-    async def stage_kairos(self, archive: Archive, omitted: Collection[str] = ()) -> None:
-        """Copy, verify and test Kairos in the staging directory, unless the machine already has this build."""
-        is_staged = Facts(await self.ssh.step("begin", archive.build)).has("staged")
-        if not is_staged and archive.build != self.facts.get("build"):
-            self.say(f"copying Kairos {archive.build}")
-            await self.ssh.upload(archive.path, f"{STAGE}/kairos.tar.gz")
-            report = Facts(await self.ssh.step("unpack", archive.sha256, *sorted(omitted)))
-            if report.has("failed-self-test"):
-                raise SelfTestError(report)
+    async def begin_staging(self, build: str = "none") -> None:
+        """Prepare the staging directory. The Kairos of an interrupted run stays there if it is this build."""
+        self._staged_build = build if Facts(await self.ssh.step("begin", build)).has("staged") else ""
 
-    async def stage_without_kairos(self) -> None:
-        """Prepare the staging directory for other files. A Kairos that an interrupted run has left there is deleted."""
-        await self.ssh.step("begin", "none")
+    def has_build(self, archive: Archive) -> bool:
+        """Return True if this build is staged or installed."""
+        return archive.build in (self._staged_build, self.facts.get("build"))
+
+    async def upload_kairos(self, archive: Archive) -> None:
+        self.say(f"copying Kairos {archive.build}")
+        await self.ssh.upload(archive.path, f"{STAGE}/kairos.tar.gz")
+
+    async def unpack_kairos(self, archive: Archive, omitted: Collection[str]) -> None:
+        """Verify, unpack and test the uploaded archive. Raises SelfTestError, or another DeployError."""
+        report = Facts(await self.ssh.step("unpack", archive.sha256, *sorted(omitted)))
+        if report.has("failed-self-test"):
+            raise SelfTestError(report)
 
     async def warn_of_missing_plugins(self, wanted: Collection[str]) -> None:
         """Print a warning if the staged Kairos lacks some of these distributions."""
@@ -202,18 +207,15 @@ class Machine:
             )
         return found.has("download")
 
-    async def stage_k3s(self, files: Sequence[Path]) -> None:
-        await self.ssh.step("begin_k3s")
-        for file in files:
-            self.say(f"copying {file.name}")
-            await self.ssh.upload(file, f"{STAGE}/k3s/{file.name}")
-            await self.ssh.step("verify", f"{STAGE}/k3s/{file.name}", await asyncio.to_thread(sha256_of, file))
-
     async def stage_config(self, files: Mapping[str, str]) -> None:
-        """Copy configuration files to the machine, and validate them together with the files that it already has."""
+        """Copy configuration files to the machine. Raises DeployError.
+
+        They are validated together with the machine's own: here if Kairos has run there, otherwise by the doctor.
+        """
         for name, text in files.items():
             await self.ssh.upload(text.encode(), f"{STAGE}/config/{name}")
-        await self.ssh.step("validate")
+        if self.facts.has("kairos") or self.facts.has("service") or self.facts.all("election"):
+            await self.ssh.step("validate")
 
     async def adoption_step(self, *call: str) -> object:
         """Run a step of `kairos k3s adoption` with the installed Kairos, and return its result. Raises DeployError."""

@@ -1,7 +1,7 @@
-"""The last step of a deployment: waits until Kubernetes itself shows ready Nodes and a ready DNS pod.
+"""The last step of a deployment: waits until Kubernetes itself shows ready Nodes, a ready DNS pod, and a pod on each.
 
 An agent is ready once its Node is. Only a running pod shows that images can be pulled, that containers start, and that
-pods reach the API server. This step only reads, through the bridge, so it needs nothing from the agents.
+pods reach the API server. This step works through the bridge, so it needs nothing from the agents.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ from kairos_app.cli.progress import Reminder
 from kairos_core import KairosError
 from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import RELEASE
+from kairos_deploy.first_pods import RefusedError, delete_test_pods, find_start_obstacle, has_started_a_pod
 from kairos_deploy.machine import MAX_LINE, Machine
 from kairos_deploy.obstacles import (
     LABEL,
@@ -37,7 +38,7 @@ from kairos_deploy.processes import DeployError
 from kairos_sdk.kubernetes.client import KubernetesClient, Object
 from kairos_sdk.kubernetes.pods import read_pod
 
-POLL = 2.0
+POLL = 1.0
 """Seconds between two looks at the cluster."""
 
 PATIENCE = {
@@ -79,10 +80,14 @@ _FIXES = {
     Cause.UNSCHEDULED: "make sure that a node is online, and has free memory and disk space: kubectl describe nodes",
     Cause.NODE: "start that machine if it is off. Otherwise read the Node's conditions: kubectl describe nodes",
 }
+_TEST_POD_FIXES = {
+    Cause.ERROR: "read the log of Kubernetes on that machine: kairos engine logs",
+    Cause.STARTING: "on a slow machine or line, add a longer --timeout",
+}
 
 
 class Observation:
-    """Waits for the Nodes of the deployed machines, and for the cluster's DNS. Other Nodes may be offline.
+    """Waits for the cluster's DNS, and until a pod can start on each deployed machine. Other Nodes may be offline.
 
     `has_cluster` says that the cluster was there before this deployment.
     """
@@ -93,9 +98,17 @@ class Observation:
         self._bridge = bridge
         self._client: KubernetesClient | None = None
         self._nodes: Sequence[Object] = ()
+        self._proven: set[str] = set()  # the Nodes that need no further test
 
     async def wait(self, timeout: float) -> None:
         """Return when the cluster works, or waits for the user. Raises DeployError with the reason and a likely fix."""
+        try:
+            await self._wait(timeout)
+        finally:
+            if self._client:
+                await delete_test_pods(self._client)
+
+    async def _wait(self, timeout: float) -> None:
         reminder = Reminder(_say)
         start = last_look = time.monotonic()
         unix_start = time.time()
@@ -121,7 +134,7 @@ class Observation:
                     return
                 raise DeployError(await self._describe_failure(obstacle))
             line = _progress(obstacle, now - start)
-            if previous is None or previous.cause is not obstacle.cause:
+            if previous is None or (previous.cause, previous.is_test_pod) != (obstacle.cause, obstacle.is_test_pod):
                 if line != shown:
                     _say(line)
                     shown = line
@@ -142,14 +155,37 @@ class Observation:
             self._nodes = view.nodes
             lacks_pod_network = any(machine.status.lacks_pod_network for machine in self._machines)
             obstacle = self._find_unready_node() or find_dns_obstacle(view, lacks_pod_network=lacks_pod_network)
+            if obstacle is None and not lacks_pod_network:
+                obstacle = await self._find_node_without_pod(self._client)
         except KairosError as error:
             self._client = None  # a restarted bridge may have another port
             return Obstacle(Cause.NO_ANSWER, str(error))
         except (ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
             return Obstacle(Cause.NO_ANSWER, f"it has sent an invalid object: {error!r}")
         if obstacle and obstacle.cause in _PULL and await self._is_importing(obstacle.node):
-            return Obstacle(Cause.IMPORT, f"k3s on {obstacle.node} is still importing its images", obstacle.node)
+            return _import_on(obstacle.node, is_test_pod=obstacle.is_test_pod)
         return obstacle
+
+    async def _find_node_without_pod(self, client: KubernetesClient) -> Obstacle | None:
+        ready = (node for each in self._machines for node in self._nodes_of(each) if not find_node_obstacle(node))
+        obstacles = []
+        for name in sorted({node["metadata"]["name"] for node in ready} - self._proven):
+            if obstacle := await self._test_node(client, name):
+                obstacles.append(obstacle)
+            else:
+                self._proven.add(name)
+        return min(obstacles, key=lambda each: each.cause, default=None)
+
+    async def _test_node(self, client: KubernetesClient, node: str) -> Obstacle | None:
+        if await has_started_a_pod(client, node):
+            return None
+        if await self._is_importing(node):  # a pod that fails now would be tried again only after 10 s
+            return _import_on(node, is_test_pod=True)
+        try:
+            return await find_start_obstacle(client, node)
+        except RefusedError as error:
+            _say(f"Warning: cannot test whether pods start on {node}: {error}")
+            return None
 
     async def _is_importing(self, node: str) -> bool:
         """k3s starts the kubelet without waiting for its last archive. Source: k3s, pkg/agent/containerd/watcher.go."""
@@ -186,6 +222,8 @@ class Observation:
                 f"See: {self._bridge.shell_command('doctor')}"
             )
         problem = "a node is not ready" if obstacle.cause is Cause.NODE else "the cluster's DNS is not ready"
+        if obstacle.is_test_pod:
+            problem = f"no pod can start on {obstacle.node}"
         details = [obstacle.reason, f"To fix it: {self._fix(obstacle)}"]
         for machine in self._machines_with(obstacle.node):
             with suppress(KairosError):
@@ -195,6 +233,8 @@ class Observation:
         return "\n".join([*lines, "Then run this command again."])
 
     def _fix(self, obstacle: Obstacle) -> str:
+        if obstacle.is_test_pod and obstacle.cause in _TEST_POD_FIXES:
+            return _TEST_POD_FIXES[obstacle.cause]
         if obstacle.cause not in _PULL:
             return _FIXES[obstacle.cause]
         if obstacle.cause is Cause.RATE_LIMIT:
@@ -219,6 +259,10 @@ async def _read_view(client: KubernetesClient) -> ClusterView:
     return ClusterView(nodes=await client.list("Node"), deployments=deployments, pods=pods, events=events)
 
 
+def _import_on(node: str, *, is_test_pod: bool) -> Obstacle:
+    return Obstacle(Cause.IMPORT, f"k3s on {node} is still importing its images", node, is_test_pod=is_test_pod)
+
+
 def _patience(obstacle: Obstacle, unix_start: float) -> float:
     """After a repair, the pod shows its old error until the kubelet tries again. That pause grows with its age."""
     if obstacle.cause not in _RETRIED:
@@ -232,7 +276,7 @@ def _addresses(node: Object) -> list[str]:
 
 def _progress(obstacle: Obstacle, waited: float) -> str:
     subjects = {Cause.NODE: "the nodes", Cause.NO_ANSWER: "the API server"}
-    subject = subjects.get(obstacle.cause, "the cluster's DNS")
+    subject = subjects.get(obstacle.cause, "a pod on each node" if obstacle.is_test_pod else "the cluster's DNS")
     if obstacle.cause in _USUAL and waited < USUAL_FOR:
         return f"Waiting for {subject}"
     return f"Waiting for {subject}: {obstacle.reason}"

@@ -61,6 +61,7 @@ class Obstacle:
     node: str = ""
     image: str = ""
     unix_created: float = 0.0
+    is_test_pod: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -143,6 +144,11 @@ def _choice_of_taints(pod: Object, nodes: Sequence[Object]) -> str:
     if _UNINITIALIZED in keys:
         return "your cloud controller manager has initialized a node"
     return "a node is neither tainted nor cordoned"
+
+
+def explain_test_pod(pod: Pod, events: Sequence[Object]) -> Obstacle:
+    """Return why a pod of `first_pods` has no sandbox."""
+    return replace(_explain(pod, events), is_test_pod=True)
 
 
 def _explain(pod: Pod, events: Sequence[Object]) -> Obstacle:

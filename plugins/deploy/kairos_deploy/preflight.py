@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from getpass import getpass
 from ipaddress import ip_address
@@ -192,6 +192,23 @@ async def ask_doctor(machine: Machine, step: str) -> list[Finding]:
     return parse_problems(Facts(report).get("findings"))
 
 
+async def _examine_staged(machine: Machine) -> list[Finding]:
+    """Return the problems with the staged files. Raises DeployError, also if those are invalid."""
+    text = Facts(await machine.ssh.step("examine_staged", timeout=DOCTOR_TIMEOUT)).get("findings")
+    if not _accepts_configuration(text):
+        await machine.ssh.step("validate")  # its error lists all mistakes
+    return parse_problems(text)
+
+
+def _accepts_configuration(text: str) -> bool:
+    """Return True if the doctor has run, and has found no mistake in the files."""
+    try:
+        verdicts = {each["verdict"] for each in json.loads(text) if each["check"] == "configuration"}
+    except ValueError, LookupError, TypeError, RecursionError:
+        return False
+    return bool(verdicts) and Severity.WRONG not in verdicts
+
+
 async def describe_problems(machine: Machine) -> list[str]:
     """Return what the doctor finds on an installed machine now, each with its fix. Raises DeployError."""
     return [_with_remedy(each) for each in await ask_doctor(machine, "examine_installed")]
@@ -202,24 +219,26 @@ def _has_temporary_rules(problem: Finding) -> bool:
     return any(each.partition(" ")[0].startswith(("nft", "iptables", "ip6tables")) for each in problem.commands)
 
 
-async def examine_machines(
+async def examine_machines(  # noqa: PLR0913 - the options are keywords
     machines: Sequence[Machine],
     staged: Collection[Machine],
     *,
     open_firewall: bool,
     cgroups: MemoryCgroups | None = None,
     expected: Collection[str] = (),
+    last_check: Callable[[Machine], Awaitable[None]] | None = None,
 ) -> Mapping[Machine, KairosError]:
     """Return an error for each machine that cannot become a node. Those in `staged` are checked with their new files.
 
     Machines are rebooted and firewalls are opened only if no machine has another problem. A firewall needs
-    `open_firewall` or the user's consent. Findings with the `expected` codes are ignored.
+    `open_firewall` or the user's consent. Findings with the `expected` codes are ignored. `last_check` runs for each
+    staged machine after the doctor, and before any change.
     """
     problems: dict[Machine, list[Finding]] = {}
     rebooting = list(cgroups.pending) if cgroups else []
 
     async def examine(machine: Machine) -> None:
-        found = await ask_doctor(machine, "examine_staged" if machine in staged else "examine_installed")
+        found = await (_examine_staged(machine) if machine in staged else ask_doctor(machine, "examine_installed"))
         found = [each for each in found if each.code not in expected]
         if cgroups and machine in cgroups.pending:
             found = [each for each in found if each.check != CGROUPS]
@@ -238,10 +257,13 @@ async def examine_machines(
     def unfit() -> dict[Machine, list[Finding]]:
         return {machine: problems[machine] for machine in machines if problems.get(machine)}
 
+    def is_hopeless() -> bool:
+        return any(each.check != FIREWALL for found in problems.values() for each in found)
+
     def may_change() -> bool:
         """Return True if the only problems are firewalls that may be opened. The user is asked once."""
         nonlocal open_firewall
-        if any(each.check != FIREWALL for found in problems.values() for each in found):
+        if is_hopeless():
             return False
         if unfit() and not open_firewall:
             open_firewall = _confirm_opening(unfit())
@@ -249,6 +271,8 @@ async def examine_machines(
         return True
 
     errors = await on_each(machines, examine)
+    if last_check and not errors and not is_hopeless():
+        errors = await on_each(list(staged), last_check)
     is_changing = not errors and may_change()
     if is_changing and cgroups and rebooting:  # first, because some firewall rules end with a reboot
         errors = await cgroups.enable() or await on_each(rebooting, examine)

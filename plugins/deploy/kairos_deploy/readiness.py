@@ -13,6 +13,7 @@ from dataclasses import replace
 
 import click
 
+from kairos_app.api.status import StatusDocument
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Reminder, ask, time_for_starts
 from kairos_deploy.bridge import Bridge
@@ -21,7 +22,10 @@ from kairos_deploy.processes import KAIROS, DeployError, Output, follow_kairos, 
 from kairos_sdk.engine.start_progress import start_step
 
 POLL = 2.0
-"""Seconds between status requests. Each starts Python on a machine that is busy starting Kubernetes."""
+"""Seconds between status requests. Each one over SSH starts Python on a machine that is busy starting Kubernetes."""
+
+OWN_STATUS_AFTER = 20.0
+"""Seconds after which a starting machine is asked over SSH again. The bridge does not know its problems."""
 
 MEETING_TIME = 30.0
 """Seconds in which new agents should find the machines that were deployed earlier."""
@@ -96,6 +100,8 @@ class Follower:
         self._quotes_cluster = quotes_cluster
         self._progress = _Progress(start)
         self._reminder = Reminder(machine.say)
+        self.overview: StatusDocument | None = None  # the bridge's latest status
+        self._indirect_polls = 0
         self._shown = ""
         self._admitted = ""
         self._obstacle = ""
@@ -108,8 +114,29 @@ class Follower:
 
     async def refresh(self) -> None:
         """Read the status, unless it has nothing more to tell."""
-        if not self._machine.status.is_ready:
-            await self._machine.refresh_status()
+        machine = self._machine
+        if machine.status.is_ready:
+            return
+        if (seen := self._seen_by_bridge()) and self._indirect_polls * POLL < OWN_STATUS_AFTER:
+            machine.status = seen
+            self._indirect_polls += 1
+        else:
+            await machine.refresh_status()
+            self._indirect_polls = 0
+
+    def _seen_by_bridge(self) -> AgentStatus | None:
+        """Return the status of a machine that only waits or starts. It must confirm any other state itself."""
+        status = self._machine.status
+        overview = self.overview
+        if not (overview and status.cluster_id and status.cluster_id == overview["cluster_id"]):
+            return None
+        if status.has_failed or status.lost_masters or not status.has_master:
+            return None
+        for row in overview["machines"]:
+            is_on_its_way = row["state"] in ("waiting", "starting") and row["engine"] not in ("ready", "failed")
+            if row["peer"] == status.peer and row["alive"] and is_on_its_way:
+                return replace(status, phase=row["state"], engine=row["engine"], message=row["message"])
+        return None
 
     def describe(self, status: AgentStatus) -> str:
         """Return the line of progress for a status, or "" for none."""
@@ -180,6 +207,9 @@ async def wait_until_ready(  # noqa: PLR0913 - the options are keywords
     errors: dict[Machine, object] = {}
     waiting = list(machines)
     while True:
+        overview = await bridge.status()
+        for follower in followers.values():
+            follower.overview = overview
         failed = await on_each(waiting, lambda machine: followers[machine].poll())
         errors |= failed
         if failed and on_failure:

@@ -48,6 +48,13 @@ staged_kairos() {
     if [ -d "$STAGE/kairos" ]; then "$STAGE/kairos/bin/kairos" "$@"; else installed_kairos "$@"; fi
 }
 
+staged_python() {
+    for python in "$STAGE/kairos/bin/python" "$ROOT/current/bin/python" python3; do
+        if [ -x "$python" ]; then break; fi
+    done
+    "$python" "$@"
+}
+
 # Lets this step finish even if the connection breaks. So it first waits for such a step of an interrupted run.
 take_turn() {
     trap '' HUP PIPE
@@ -346,6 +353,7 @@ verify() {
 # unpack SHA256 [OMITTED_PLUGIN...]: the self-test omits the plugins; see kairos_app.install.plugin_choice.
 unpack() {
     verify "$STAGE/kairos.tar.gz" "$1"
+    delete_trees "$STAGE/unpacking"
     mkdir "$STAGE/unpacking"
     tar -xzof "$STAGE/kairos.tar.gz" -C "$STAGE/unpacking"
     rm "$STAGE/kairos.tar.gz"
@@ -395,15 +403,33 @@ survey_k3s() { adoption_step staged_kairos survey "$STAGE/config/kairos_adopted.
 reach_server() { adoption_step staged_kairos reach "$@"; }
 
 begin_k3s() { mkdir "$STAGE/k3s"; }
+
+# offer_k3s PROGRAM TASK, take_k3s PROGRAM TASK: see neighbor_copy.py.
+offer_k3s() {
+    cd "$STAGE/k3s" 2>/dev/null || cd "$ROOT/k3s" # the machine may be installed by now
+    port=$(printf %s "$2" | staged_python -I -c "$1" offer)
+    say port "$port"
+}
+
+take_k3s() {
+    cd "$STAGE/k3s"
+    umask 077
+    printf %s "$2" | staged_python -I -c "$1" take
+}
+
 staged_k3s() { chmod u+x "$STAGE/k3s/$1" && say_k3s_version "$STAGE/k3s/$1"; }
 say_k3s_version() { say k3s "$("$1" --version 2>/dev/null | sed -n '1s/.* version \([^ ]*\).*/\1/p')"; }
 
-# Validates the files in the order in which the agent will merge them.
-validate() {
-    mkdir "$STAGE/config/merged"
+# Links the files in the order in which the agent will merge them.
+merge_config() {
+    mkdir -p "$STAGE/config/merged"
     for file in /etc/kairos/*.yaml /etc/kairos/*.yml /etc/kairos/cloud-config "$STAGE"/config/*.yaml; do
         if [ -f "$file" ]; then ln -sf "$file" "$STAGE/config/merged/"; fi
     done
+}
+
+validate() {
+    merge_config
     set -- "$STAGE/config/merged"
     for directory in /usr/local/cloud-config /oem; do
         if [ -d "$directory" ]; then set -- "$@" "$directory"; fi
@@ -411,8 +437,8 @@ validate() {
     staged_kairos validate "$@" >/dev/null
 }
 
-# Runs after `validate`.
 examine_staged() {
+    merge_config
     set -- --config "$STAGE/config/merged"
     for directory in /usr/local/cloud-config /oem; do
         if [ -d "$directory" ]; then set -- "$@" --config "$directory"; fi
@@ -458,9 +484,7 @@ restart() {
 
 # call_agent REQUEST: passes an HTTP request to the agent's socket, which only root can open. Both ways are in base64.
 call_agent() {
-    python=$ROOT/current/bin/python
-    if [ ! -x "$python" ]; then python=python3; fi
-    answer=$(printf %s "$1" | "$python" -I -c '
+    answer=$(printf %s "$1" | staged_python -I -c '
 import base64, socket, sys
 try:
     agent = socket.socket(socket.AF_UNIX)

@@ -181,7 +181,7 @@ class Connection:
             answers.append((output.code, output.stdout.split()[-3:]))
         return answers[0] != answers[1]
 
-    async def step(self, *call: str, timeout: float = STEP_TIMEOUT) -> Report:
+    async def step(self, *call: str, timeout: float | None = STEP_TIMEOUT) -> Report:
         """Call a function of remote.sh as root. Raises DeployError."""
         # The braces keep the shell from running a call that a broken connection has cut short. The echo ends
         # the line that a shell's start-up file may have begun.

@@ -15,6 +15,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.container_images import archive_name, full_name
 from kairos_deploy.facts import Facts
 from kairos_deploy.fetch_command import fetch
+from kairos_deploy.k3s_copies import K3sCopies
 from kairos_deploy.k3s_supply import K3sSupply, choose_version
 from kairos_deploy.kept_release import ClusterRelease
 from kairos_deploy.machine import Machine
@@ -450,7 +451,14 @@ def choices_for(directory):
 
 
 async def stage(home, machine, choices):
-    return await K3sSupply(ConfigFile.read(home.config), choices, always_bring=False).stage(machine)
+    return await copy_k3s(K3sSupply(ConfigFile.read(home.config), choices, always_bring=False), machine)
+
+
+async def copy_k3s(supply, machine):
+    copies = K3sCopies()
+    is_copied = await supply.stage(machine, copies)
+    await copies.wait(machine)
+    return is_copied
 
 
 @pytest.fixture
@@ -491,4 +499,4 @@ async def test_a_machine_that_reaches_a_mirror_gets_the_mirrors_images(home, mac
 async def test_deploy_copies_k3s_only_if_the_cluster_lacks_it_for_that_cpu(fetched, machine, files, is_copied):
     config = ConfigFile.read(fetched.config)
     supply = K3sSupply(config, choices_for(fetched.stick), always_bring=False, cluster=ClusterRelease(OLD, files))
-    assert (await supply.stage(machine), bool(machine.ssh.files), bool(supply.brought)) == (is_copied,) * 3
+    assert (await copy_k3s(supply, machine), bool(machine.ssh.files), bool(supply.brought)) == (is_copied,) * 3

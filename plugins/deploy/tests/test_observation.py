@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from kairos_deploy import observation
+from kairos_deploy.first_pods import SELECTOR
 from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.observation import Observation
 from kairos_deploy.processes import DeployError
@@ -66,6 +67,7 @@ class Scene:
         self.due = {}
         self.has_cluster = False
         self.imports_until = 0.0
+        self.has_other_pod = True
 
     async def examine(self, step, timeout):
         if step == "image_import":
@@ -94,6 +96,9 @@ class Scene:
         await self.cluster.api.patch_status("Pod", "kube-system", "coredns", {"containerStatuses": None, **status})
 
     async def wait(self, timeout=900):
+        if self.has_other_pod and not await self.cluster.api.get("Pod", "default", "shop"):
+            pod = {"kind": "Pod", "metadata": {"namespace": "default", "name": "shop"}, "spec": {"nodeName": "node-1"}}
+            await self.cluster.add({**pod, "status": {**READY, "podIP": "10.42.0.9"}})
         bridge = SimpleNamespace(api="unix:///nowhere", shell_command=lambda words: f"kairos {words}")
         await Observation([self.machine], bridge, has_cluster=self.has_cluster).wait(timeout)
 
@@ -330,3 +335,40 @@ async def test_the_error_of_a_first_pod_is_shown_only_if_it_lasts(scene, capsys)
     scene.due = {STEP: lambda: scene.set_status(READY)}
     await scene.wait()
     assert capsys.readouterr().out.splitlines() == ["Waiting for the cluster's DNS"]
+
+
+async def pods_of_deploy(scene):
+    return await scene.cluster.api.list("Pod", SELECTOR)
+
+
+async def test_a_ready_node_counts_only_once_it_has_imported_its_images_and_started_a_pod(scene, capsys):
+    scene.nodes = [node(flags=("--disable", "coredns"))]
+    scene.has_other_pod = False
+    scene.imports_until = 60
+    seen = []
+
+    async def look():
+        seen.append([pod["spec"]["nodeName"] for pod in await pods_of_deploy(scene)])
+
+    scene.due = {60: look, 90: look}
+    await scene.wait()
+    assert (scene.now, seen) == (90, [[], ["node-1"]])
+    assert "node-1 is still importing its images" in capsys.readouterr().out
+    assert all("deletionTimestamp" in pod["metadata"] for pod in await pods_of_deploy(scene))
+
+
+async def test_a_node_on_which_no_pod_can_start_fails_the_deployment_with_the_kubelets_reason(scene, monkeypatch):
+    scene.nodes = [node(flags=("--disable", "coredns"))]
+    scene.has_other_pod = False
+    monkeypatch.setattr("kairos_testing.k3s.objects._NEVER_PULLED", CREATING)
+
+    async def fail():
+        [pod] = await pods_of_deploy(scene)
+        event = {"kind": "Event", "metadata": {"namespace": "kube-system", "name": "event"}}
+        event |= {"reason": "FailedCreatePodSandBox", "message": NO_FLANNEL, "lastTimestamp": "2026-01-01T00:00:00Z"}
+        await scene.cluster.add({**event, "involvedObject": {"uid": pod["metadata"]["uid"]}})
+
+    scene.due = {30: fail}
+    message = await scene.failure()
+    assert "no pod can start on node-1" in message
+    assert "subnet.env" in message

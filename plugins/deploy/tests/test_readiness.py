@@ -261,3 +261,20 @@ async def test_a_replacement_is_postponed_while_no_master_is_online(monkeypatch:
     cluster = RestartingMaster(monkeypatch, None)
     assert await readiness.replace_namesakes(machines, cluster, yes=True, timeout=60) == machines
     cluster.replace.assert_not_awaited()
+
+
+async def test_a_starting_machine_is_followed_through_the_bridge_but_confirms_that_it_is_ready(bridge: Bridge) -> None:
+    machine = Reporting("one", phase="starting", engine="starting", cluster_id="ours")
+    rows = [{"state": "starting", "engine": "starting"}] * 3 + [{"state": "ready", "engine": "ready"}]
+    known = {"peer": "one", "alive": True, "message": ""}
+    bridge.status = AsyncMock(side_effect=[{"cluster_id": "ours", "machines": [known | row]} for row in rows])
+    bridge.get = AsyncMock(return_value={})
+    asked_at = []
+
+    async def refresh() -> None:
+        asked_at.append(bridge.status.await_count)
+        machine.status = AgentStatus(peer="one", engine="ready", cluster_id="ours")
+
+    machine.refresh_status = refresh
+    await readiness.wait_until_ready([machine], bridge, timeout=3600)
+    assert asked_at == [4]

@@ -78,6 +78,11 @@ _DISCOVERY = {
 }
 _ADDONS = "/apis/k3s.cattle.io/v1/addons"
 _DELETED = "deletionTimestamp"
+_NEVER_PULLED = {
+    "phase": "Pending",
+    "podIP": "10.42.0.2",
+    "containerStatuses": [{"state": {"waiting": {"reason": "ErrImageNeverPull"}}}],
+}
 _MAX_TOKEN_LIFETIME = 365 * 86400
 """Seconds, as if the API server had the flag --service-account-max-token-expiration."""
 
@@ -104,6 +109,12 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
         return objects.create(resource, namespace, body)
+
+
+def _needs_only_a_sandbox(spec: Mapping[str, Any]) -> bool:
+    """The fake has no images, so this is the only kind of pod whose status on a real node it knows."""
+    policies = {each.get("imagePullPolicy") for each in spec.get("containers", ())}
+    return bool(spec.get("nodeName")) and policies == {"Never"}
 
 
 def _addons(store: Store) -> Any:
@@ -155,6 +166,8 @@ class _Objects:
         if self._get(key):
             raise _failure(HTTPStatus.CONFLICT, f'{resource} "{name}" already exists')
         assigned = {"uid": str(uuid.uuid4()), "namespace": namespace or None, "creationTimestamp": _now()}
+        if resource == "pods" and "status" not in body and _needs_only_a_sandbox(body.get("spec", {})):
+            body = {**body, "status": _NEVER_PULLED}
         return self._put(key, _patched(_patched({}, body), {"metadata": assigned}))
 
     def act(self, method: str, key: str, body: Mapping[str, Any]) -> Any:

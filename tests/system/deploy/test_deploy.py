@@ -26,6 +26,10 @@ pytestmark = [pytest.mark.system, pytest.mark.timeout(1500)]
 ROOT = Path(__file__).parents[3]
 TIMEOUT = 600.0
 CONFIG = ".config/kairos/kairos.yaml"
+DROP_HIGH_PORTS = """
+    add table inet wall; add chain inet wall out { type filter hook output priority 0; }
+    add rule inet wall out oif != lo tcp flags == syn tcp dport 32768-60999 drop
+"""
 
 # Types each answer when its prompt appears on a terminal: PROMPT ANSWER... -- COMMAND...
 ON_A_TERMINAL = """
@@ -239,10 +243,7 @@ async def test_an_interrupted_deployment_can_be_resumed(site):
     first, second = await site.add("first"), await site.add("second")
     version = site.publish_fake_k3s().name
     interrupted = await site.start("kairos deploy first")
-    async with asyncio.timeout(TIMEOUT):
-        while "cannot download k3s" not in interrupted.last_lines():
-            assert interrupted.is_running, interrupted.last_lines()
-            await asyncio.sleep(0.02)
+    await until_printed(interrupted, "cannot download k3s")
     assert await interrupted.kill(signal.SIGTERM) == 1
     assert "Run the same command again" in interrupted.last_lines()
     assert not (await site.laptop.run("pgrep", "-u", "admin", "-f", "ssh|bridge", check=False)).stdout
@@ -275,6 +276,49 @@ async def test_an_interrupted_deployment_can_be_resumed(site):
         journal = (await machine.run("journalctl", "-o", "cat")).stdout
         assert "COMMAND=" in journal
         assert config["p2p"]["network_token"][-40:] not in journal
+
+
+async def until_printed(process, text: str) -> None:
+    async with asyncio.timeout(TIMEOUT):
+        while text not in process.last_lines():
+            assert process.is_running, process.last_lines()
+            await asyncio.sleep(0.02)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("is_blocked", "uploads"), [(False, 1), (True, 3)], ids=["open", "firewalls"])
+async def test_the_laptop_sends_k3s_once_unless_the_machines_cannot_pass_it_on(site, is_blocked, uploads):
+    machines = [await site.add(name) for name in ("one", "two", "three")]
+    release = site.publish_fake_k3s()
+    for machine in machines if is_blocked else ():
+        await machine.run("nft", DROP_HIGH_PORTS)
+
+    printed = (await site.sh("kairos deploy one two three --bring-k3s")).stdout
+
+    assert printed.count("copying k3s-airgap") == uploads, printed
+    for machine in machines:
+        for file in release.iterdir():
+            assert machine.path(f"/opt/kairos/k3s/{file.name}").read_bytes() == file.read_bytes()
+
+
+@pytest.mark.thorough
+@pytest.mark.kubernetes
+async def test_a_deployment_during_which_the_master_loses_power_succeeds_when_it_is_repeated(site):
+    for name in ("one", "two", "three"):
+        await site.add(name)
+    await site.install_kubernetes()
+    command = "kairos deploy one two three --masters 1"
+    first_run = await site.start(command)
+    await until_printed(first_run, "  starting")  # the workers wait for their join token
+    name = re.findall(r"^(\w+) +starting", first_run.last_lines(), re.MULTILINE)[0]
+    [master] = [each for each in site.machines if each.name == name]
+    await master.power_off()
+    await master.power_on()
+
+    await first_run.wait(TIMEOUT)
+    assert re.search(rf"^{name} +(already )?ready \(master\)", (await site.sh(command)).stdout, re.MULTILINE)
+
+    assert (await site.sh("kubectl get nodes --no-headers")).stdout.split().count("Ready") == 3
 
 
 @pytest.mark.thorough

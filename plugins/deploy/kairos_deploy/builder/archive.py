@@ -40,7 +40,7 @@ def build_archive(arch: str) -> Path:
     name = archive_name(arch)
 
     def write(into: Path) -> None:
-        _join(runtime(arch, requirements), {**own, "BUILD": f"{build}\n".encode()}, into / name)
+        _join(build, runtime(arch, requirements), {**own}, into / name)
 
     return cached(f"archive-{arch}", build if CAN_COMPILE else f"{build}-uncompiled", write) / name
 
@@ -87,12 +87,13 @@ def _content(file: Path) -> bytes:
     return content if b"\0" in content else content.replace(b"\r\n", b"\n")
 
 
-def _join(base: Path, own: Tree, target: Path) -> None:
+def _join(build: str, base: Path, own: Tree, target: Path) -> None:
     terms = own[f"{SITE}/kairos_core-{__version__}.dist-info/licenses/LICENSE"]
     assert isinstance(terms, bytes)
     licenses = f"Kairos {__version__}\n\n".encode() + terms + (base / "LICENSES.txt").read_bytes()
     own = own | {f"share/{name}": text.encode() for name, text in manuals().items()} | {"share/LICENSES.txt": licenses}
-    size = target.write_bytes((base / "runtime.tar.gz").read_bytes() + pack(with_bytecode(own)))
+    head = pack({"BUILD": f"{build}\n".encode()}, is_continued=True)  # first, so that reading it unpacks nothing else
+    size = target.write_bytes(head + (base / "runtime.tar.gz").read_bytes() + pack(with_bytecode(own)))
     if size > MAX_SIZE:
         raise DeployError(f"{target.name} has {size} bytes; the limit is {MAX_SIZE}. Check the new dependencies.")
     target.with_name("LICENSES.txt").write_bytes(licenses)
