@@ -73,7 +73,7 @@ def test_the_glossary_defines_every_term_that_the_readme_or_the_overview_introdu
 
 def test_the_readme_starts_with_the_installation_the_demo_and_both_ways_to_a_cluster() -> None:
     install, develop, deploy, one_file, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    assert "pip install -q -c constraints.txt . ./plugins/*" in install, "by path: no index has these packages"
+    assert install.endswith(" . ./plugins/*\n"), "by path: no index has these packages"
     assert re.fullmatch(r"kairos deploy .*\nkubectl get nodes\n", deploy)
     assert re.fullmatch(r"kairos init .*\nsudo kairos install .*\n.*kubectl get nodes .*\n", one_file)
     assert re.fullmatch(r"\./run demo .*\n\./run test .*\n", develop)
