@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -26,7 +26,6 @@ from racing.machines import Setup, Trial, blank_machines
 from racing.tasks import Tasks
 
 from kairos_testing.kubernetes import K3sRelease
-from kairos_testing.lab import Machine
 from kairos_testing.ssh_site import ARCH, ROOT
 
 Tool = Callable[[Trial], Awaitable[tools.Work]]
@@ -35,7 +34,7 @@ Figures = dict[str, float]
 TIMEOUT = 900.0
 """Seconds for an installation or a task."""
 
-SETTLE = 10.0
+SETTLE = 30.0
 """Seconds between the start of the add-ons and the first task. They are busy at first."""
 
 _FILE = click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path)
@@ -66,21 +65,6 @@ async def install(trial: Trial, judge: Judge, tool: Tool) -> Figures:
     return figures
 
 
-def count_copies(machine: Machine, release: Path) -> float:
-    """Return how often a machine's disk has a release, by the sizes of its files. Hard links count once."""
-    sizes = [file.stat().st_size for file in release.glob("k3s*")]
-    found = (file.stat() for file in _files_below(machine.path(each) for each in ("/opt", "/usr/local", "/var/lib")))
-    copies = {(each.st_dev, each.st_ino): each.st_size for each in found if each.st_size in sizes}
-    return sum(copies.values()) / sum(sizes)
-
-
-def _files_below(directories: Iterable[Path]) -> Iterable[Path]:
-    for top in directories:
-        for directory, names, files in top.walk():
-            names[:] = [name for name in names if name not in ("containerd", "kubelet")]  # these change meanwhile
-            yield from (directory / name for name in files if (directory / name).is_file(follow_symlinks=False))
-
-
 async def run_trial(setup: Setup, name: str, tool: Tool, tasks: Sequence[str]) -> Figures:
     """Install a cluster with a tool, and time the tasks on it."""
     async with blank_machines(setup) as trial:
@@ -89,8 +73,6 @@ async def run_trial(setup: Setup, name: str, tool: Tool, tasks: Sequence[str]) -
         if tasks and name != "k3s-ansible":
             await asyncio.wait_for(judge.until_add_ons_run(), TIMEOUT)
             await asyncio.sleep(SETTLE)
-            worker = next(each for each in trial.nodes if each is not judge.master)
-            figures["copies of k3s on a worker"] = count_copies(worker, setup.release)
             everyday = Tasks(trial, judge, has_kairos=name == "kairos")
             for task in tasks:
                 figures[f"{task}, s"] = await asyncio.wait_for(getattr(everyday, task)(), TIMEOUT)
