@@ -5,12 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 from kairos_fleet.apply.layers import Values, format_file
 from kairos_fleet.cli.apply_plan import plan_changes
 from kairos_fleet.cli.remote_client import RemoteClient
-from kairos_fleet.remote import sources
+from kairos_fleet.remote import own_settings, sources
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
 
@@ -42,11 +43,28 @@ def plan(old: Values, new: Values, answer: list[Any] | ControlError) -> tuple[st
     return plan_changes(RemoteClient(api, None), {NODE: (old, new)})[NODE]
 
 
+async def test_a_machine_parses_its_own_files_again_only_after_a_change(tmp_path: Path, monkeypatch) -> None:
+    (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config())
+    host: Any = SimpleNamespace(config_paths=(str(own),), state_directory=tmp_path)
+    run = AsyncMock(wraps=own_settings.complete_program)
+    monkeypatch.setattr(own_settings, "complete_program", run)
+
+    async def read() -> list[Any]:
+        return [each async for each in sources.read(host, Query(subject="settings"))]
+
+    assert await read() == await read()
+    assert run.await_count == 1
+    own.write_text(f"{own.read_text()}k3s: {{args: [--debug]}}\n")
+    assert ["k3s.args[0]", "--debug"] in await read()
+    (tmp_path / own_settings.CACHE).write_text("[")
+    assert ["k3s.args[0]", "--debug"] in await read()
+
+
 async def test_the_plan_shows_the_lists_that_the_agent_then_reads(tmp_path: Path) -> None:
     mirrors = {"docker.io": {"endpoint": ["https://old"]}}
     k3s = {"args": ["--disable", "traefik", "--etcd-s3-secret-key=hunter2"], "registries": {"mirrors": mirrors}}
     (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config(sections={"k3s": k3s}))
-    host: Any = SimpleNamespace(config_paths=(str(own),))
+    host: Any = SimpleNamespace(config_paths=(str(own),), state_directory=tmp_path)
     answer = [each async for each in sources.read(host, Query(subject="settings"))]
     assert ["p2p.network_token", "***"] in answer
     assert "hunter2" not in str(answer)

@@ -157,9 +157,10 @@ def _plan(
     values = {each: (_values(old, each), _values(new, each)) for each in client.machines()}
     own = own_reader(remote)
     check_subnet(values, own, [each["address"] or "" for each in client.api.status()["machines"]])
+    changes = plan_changes(remote, values, own)  # first, because it asks all machines at once
     consequences = find_consequences(cluster_settings_of(client.machines()), definition, values, own)
     consequences.refuse()
-    return plan_changes(remote, values, own), consequences
+    return changes, consequences
 
 
 def _ordered_by(consequences: Consequences, proposal: Proposal) -> Proposal:

@@ -17,8 +17,8 @@ from kairos_fleet.rollout.planning import Machine
 
 type OwnReader = Callable[[Machine], OwnValues | None]
 
-PARALLEL = 8
-"""Machines that are asked at the same time."""
+PARALLEL = 32
+"""Machines that are asked at the same time. An agent relays at most 64 requests."""
 
 PATIENCE = 30.0
 """Seconds that a machine has for its answer. Without one, the plan only says less."""

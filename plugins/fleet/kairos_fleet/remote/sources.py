@@ -16,15 +16,13 @@ from typing import Any
 from kairos_app.doctor.agent_log import agent_log
 from kairos_core import JobHost
 from kairos_core.host.written_files import WrittenFiles
+from kairos_fleet.remote.own_settings import own_settings
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.service.supervisor import complete_program
 
 DOCTOR_TIMEOUT = 240.0
 """Seconds that `kairos doctor` may take. With a bundle, it runs a dozen other programs."""
-
-CONFIG_TIMEOUT = 60.0
-"""Seconds that `kairos config` may take."""
 
 PIECE = 45_000
 """Bytes of a support bundle in one item."""
@@ -40,7 +38,7 @@ _KEY_LINE_LENGTHS = (64, 70)
 def read(host: JobHost, query: Query) -> AsyncGenerator[Any]:
     """Yield the requested log lines or settings, or the findings and then chunks of a bundle. Raises KairosError."""
     if query.subject == "settings":
-        return _own_settings(host)
+        return own_settings(host)
     if query.subject == "files":
         return _foreign_files(host, query)
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
@@ -76,18 +74,6 @@ async def _foreign_files(host: JobHost, query: Query) -> AsyncGenerator[str]:
     for path in query.paths:
         if await asyncio.to_thread(written.is_foreign, path):
             yield path
-
-
-async def _own_settings(host: JobHost) -> AsyncGenerator[list[Any]]:
-    """Yield each name and value in this machine's own files. `kairos config` hides the secrets."""
-    if not host.config_paths:
-        raise OperationError("the machine does not know its own files")
-    command = (sys.executable, "-P", "-m", "kairos_app.cli", "config", "--json", "--", *host.config_paths)
-    code, output, _ = await complete_program(*command, timeout=CONFIG_TIMEOUT)
-    if code:
-        raise OperationError("the machine's own files are not valid. Run there: kairos validate")
-    for each in json.loads(output):
-        yield [each["setting"], each["value"]]
 
 
 async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any]]:
