@@ -16,6 +16,7 @@ import yaml
 from kairos_testing.agents import Network
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import Machine
 from kairos_testing.lab.sshd import start_sshd
 from tests.samples import require_sample
@@ -303,10 +304,11 @@ async def test_the_laptop_sends_k3s_once_unless_the_machines_cannot_pass_it_on(s
 
 @pytest.mark.thorough
 @pytest.mark.kubernetes
+@pytest.mark.acceptance
 async def test_a_deployment_during_which_the_master_loses_power_succeeds_when_it_is_repeated(site):
     for name in ("one", "two", "three"):
         await site.add(name)
-    await site.install_kubernetes()
+    await site.install_kubernetes(await asyncio.to_thread(selected_distribution))
     command = "kairos deploy one two three --masters 1"
     first_run = await site.start(command)
     await until_printed(first_run, "  starting")  # the workers wait for their join token
@@ -315,7 +317,7 @@ async def test_a_deployment_during_which_the_master_loses_power_succeeds_when_it
     await master.power_off()
     await master.power_on()
 
-    await first_run.wait(TIMEOUT)
+    print(await first_run.wait(TIMEOUT), first_run.last_lines())
     assert re.search(rf"^{name} +(already )?ready \(master\)", (await site.sh(command)).stdout, re.MULTILINE)
 
     assert (await site.sh("kubectl get nodes --no-headers")).stdout.split().count("Ready") == 3
