@@ -42,6 +42,7 @@ class ConfigSummary:
     proxy_variables: tuple[str, ...] = field(default=(), repr=False)  # NAME=VALUE for p2p.proxy, with its password
     has_relays: bool = False  # p2p.relays is not empty
     has_local_files: bool = False  # an entry of p2p.files has a source
+    uses_vpn: bool = False  # the nodes of Kubernetes have addresses in the VPN
 
 
 def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
@@ -75,4 +76,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         proxy_variables=tuple(f"{name}={value}" for name, value in proxy_environment(p2p).items()),
         has_relays=bool(p2p.relays),
         has_local_files=any(each.source for each in p2p.files),
+        uses_vpn=p2p.vpn.used,
     )

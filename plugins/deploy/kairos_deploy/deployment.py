@@ -40,6 +40,7 @@ from kairos_deploy.kubectl_access import check_kubectl, set_up_kubectl, wait_for
 from kairos_deploy.machine import Machine, on_each, raise_for
 from kairos_deploy.masters import Masters, print_lines
 from kairos_deploy.memory_cgroup import MemoryCgroups
+from kairos_deploy.new_addresses import plan_new_addresses, restart_etcd
 from kairos_deploy.new_config import Choices, new_config
 from kairos_deploy.observation import Observation
 from kairos_deploy.preflight import NOT_INSTALLED, UNCHANGED, check_machines, examine_machines, find_seeds, is_installed
@@ -156,6 +157,8 @@ class Deployment:
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = await self._choose_changes(config, bridge, has_cluster=has_cluster)
             self._confirm(changing, config)
+            files = {each: self._files[each] for each in changing}
+            moving_masters = await plan_new_addresses(files, bridge, yes=self._options.yes)
             if has_cluster and not all(map(is_installed, changing)):
                 self._inventories = await read_master_inventories(bridge)
             kept = await ClusterRelease.read(bridge) if has_cluster else ClusterRelease()
@@ -169,8 +172,10 @@ class Deployment:
         if any(machine.is_local for machine in changing):
             await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
         repaired = [each for each in changing if self._options.update and _is_broken(each)]
-        await self._install(changing, config, bridge)
+        await self._install(changing, config, bridge, is_at_once=bool(moving_masters))
         await bridge.start()
+        if moving_masters:
+            await restart_etcd(moving_masters, bridge, self._options.timeout)
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
         blank = [machine for machine in changing if has_cluster and not is_installed(machine)]
@@ -184,6 +189,10 @@ class Deployment:
         await self._masters.name_spares(bridge)
         if k3s.brought and len({*k3s.brought, *kept.files}) > 1:
             await approve_files(bridge, config.summary.network_id, k3s.brought)
+        await self._finish(config, bridge, cluster_id, has_cluster=has_cluster)
+
+    async def _finish(self, config: ConfigFile, bridge: Bridge, cluster_id: str, *, has_cluster: bool) -> None:
+        """Set up kubectl, wait until the cluster works, and print the next steps."""
         if config.summary.awaits_restore and all(each.status.is_in_first_generation for each in self._machines):
             restore = bridge.shell_command("restore DESTINATION")
             click.echo(f"The cluster has an external database, so Kubernetes starts only with: {restore}")
@@ -402,7 +411,9 @@ class Deployment:
             doubtful, staged, open_firewall=self._options.open_firewall, cgroups=self._cgroups, last_check=wait
         )
 
-    async def _install(self, changing: Sequence[Machine], config: ConfigFile, bridge: Bridge) -> None:
+    async def _install(
+        self, changing: Sequence[Machine], config: ConfigFile, bridge: Bridge, *, is_at_once: bool
+    ) -> None:
         """Start new machines together. Restart working nodes one at a time, masters first, as upgrades require."""
         deployed = DeployedFiles(config.path)
 
@@ -416,9 +427,10 @@ class Deployment:
             if builds:
                 record_builds(machine.name, builds)
 
-        others = [machine for machine in changing if not machine.status.is_ready]
+        others = [machine for machine in changing if is_at_once or not machine.status.is_ready]
         # A machine that has the file already counts too: an earlier run may have stopped at it.
-        working = [each for each in (self._machines if self._options.update else changing) if each.status.is_ready]
+        candidates = self._machines if self._options.update else changing
+        working = [each for each in candidates if each.status.is_ready and not is_at_once]
         working = in_update_order(working, [each for each in working if await find_rejection(each)])
         stopped = [machine for machine in self._machines if machine not in changing and not machine.status.peer]
         failure = "the service could not be started on these machines. Run the command again to continue:"

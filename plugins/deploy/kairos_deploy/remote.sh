@@ -519,6 +519,7 @@ erase_kairos() {
     for name in kairos kairos_adopted kairos_join kairos_k3s kairos_role; do
         rm -f "/etc/kairos/$name.yaml" "/etc/kairos/$name.yaml.before-deploy"
     done
+    rmdir /etc/kairos 2>/dev/null || true # the owner's own files stay
     if dpkg -S "$ROOT" >/dev/null 2>&1 || rpm -qf "$ROOT" >/dev/null 2>&1; then
         say has package
         return

@@ -40,7 +40,10 @@ def check_hand_back(disk: Disk) -> None:
     if not disk.state().service and any(disk.path(UNITS).glob("k3s*.service.d/00-kairos.conf")):
         raise EngineError(f"{HOME.state} has lost its record. Start the service kairos, which writes it again")
     if "KAIROS_INTERFACE" in disk.environment():
-        raise EngineError("its k3s uses the addresses of the VPN, which ends with Kairos")
+        raise EngineError(
+            "its k3s uses the addresses of the VPN, which ends with Kairos. First set p2p.vpn.create to false in the "
+            "cluster's file, and run with all machines: kairos deploy --update HOST..."
+        )
 
 
 async def hand_back(disk: Disk, supervisor: Supervisor, *, is_undo: bool) -> str:
