@@ -11,7 +11,7 @@ from kairos_core.agent.assembly import network_block, operator_of
 from kairos_core.crypto.keyring import Keyring
 from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.model import PeerId
-from kairos_core.registry.builtin_names import DEFAULT_OFFERS
+from kairos_core.registry.builtin_names import DEFAULT_OFFERS, runs_over_overlay
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
@@ -76,5 +76,5 @@ def summarize_config(documents: Sequence[tuple[str, str]]) -> ConfigSummary:
         proxy_variables=tuple(f"{name}={value}" for name, value in proxy_environment(p2p).items()),
         has_relays=bool(p2p.relays),
         has_local_files=any(each.source for each in p2p.files),
-        uses_vpn=p2p.vpn.used,
+        uses_vpn=runs_over_overlay(config),
     )
