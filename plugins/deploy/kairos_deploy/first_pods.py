@@ -22,7 +22,7 @@ _SECURITY = {
     "runAsNonRoot": True,
     "seccompProfile": {"type": "RuntimeDefault"},
 }
-"""What the Pod Security Standard `restricted` demands."""
+"""What the Pod Security Standard `restricted` requires."""
 
 
 class RefusedError(EngineError):

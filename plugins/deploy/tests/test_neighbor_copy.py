@@ -67,8 +67,8 @@ def test_a_connection_without_the_key_gets_nothing_and_does_not_use_up_the_offer
     fill(tmp_path / "first", FILES)
     port = offer(tmp_path / "first")
     socket.create_connection(("127.0.0.1", port)).close()
-    assert result(start("take", tmp_path / "stranger", port=port, key="22" * 32))[0] == 1
-    assert content_of(tmp_path / "stranger") == {}
+    assert result(start("take", tmp_path / "keyless", port=port, key="22" * 32))[0] == 1
+    assert content_of(tmp_path / "keyless") == {}
     assert result(start("take", tmp_path / "second", port=port)) == (0, "")
 
 
