@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from collections.abc import AsyncIterator, Set
 from contextlib import asynccontextmanager
 
@@ -16,6 +17,7 @@ from kairos_testing.lifecycle.stateless_pods import create_pods, stored_pods
 from kairos_testing.lifecycle.steps.backups import until_formed
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
+from kairos_testing.lifecycle.years import DAY
 
 NETWORK_ID = "neighbour"
 
@@ -68,10 +70,13 @@ class Neighbour:
     @asynccontextmanager
     async def unaffected_by(self, move: Move) -> AsyncIterator[None]:
         """Raise Violation if the status has shown a problem during the context, or if anything differs after it."""
+        began = time.time()
         watch = asyncio.create_task(self._first_problems())
         try:
             yield
-            if watch.done() and (SHARED_FAULTS | SHARED_STEPS).isdisjoint((move.name, move.fault)):
+            is_shared = not (SHARED_FAULTS | SHARED_STEPS).isdisjoint((move.name, move.fault))
+            has_slept = time.time() - began > DAY  # days pass in jumps, after which its newest backup really is old
+            if watch.done() and not is_shared and not has_slept:
                 raise Violation(f"neighbour_is_unchanged: its status has shown {watch.result()}")
         finally:
             watch.cancel()

@@ -172,6 +172,13 @@ def test_a_neighbour_may_show_a_revocation_and_a_pending_machine_of_its_token(ru
     assert not result.failure, result.describe()
 
 
+@pytest.mark.thorough
+def test_a_neighbour_may_show_an_old_backup_after_days_have_passed(runner):
+    life = moves("access:279 power-cut:253 lasting-full-disk:235+second-power-cut replace:61")
+    result = play_virtual(runner, 9005, life, has_neighbour=True, conditions=["three-masters"])
+    assert not result.failure, result.describe()
+
+
 async def a_life_whose_neighbour_sees_all_clusters(lab):
     from kairos_core.runtime.jobs import NodeJobHost
 
