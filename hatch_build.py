@@ -24,7 +24,7 @@ BUNDLE = (
 )
 """The directories of the bundled plugins. Omitting one turns its feature off."""
 
-VERSIONS = ">=0.8,<0.9"
+VERSIONS = ">=0.9,<0.10"
 
 CHECKOUT = re.compile(r"/pip-(install|req-build)-[^/]+(/[^/]+)?$")
 """Matches pip's clone directories. Releases are never built there, so no direct reference reaches an index."""

@@ -5,7 +5,7 @@ import re
 
 __all__ = ["__version__"]
 
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 MINIMUM_VERSION = "0.8.0"
 """The oldest Kairos whose agents, bridges and commands work with this one. The stored data of all releases opens."""

@@ -2,7 +2,7 @@
 
 `kairos fetch` writes this layout, whose names are all valid on FAT32 and exFAT:
 
-    kairos-0.8.0-linux-arm64.tar.gz   as in a release of Kairos
+    kairos-0.9.0-linux-arm64.tar.gz   as in a release of Kairos
     v1.36.3+k3s1/k3s-arm64, ...       as on a mirror of the engine's releases
     restic_0.18.1_linux_arm64.bz2
     arm64/image-NAME.tar              one for each further container image

@@ -34,11 +34,6 @@ async def deploy(site, *, is_real):
     return master, *(each for each in site.machines if each is not master)
 
 
-def build_of(archive):
-    """A release for another Python is built without bytecode, which only the name of its directory shows."""
-    return archive.parent.name.removesuffix("-uncompiled")
-
-
 async def until_healthy(site):
     expected = f"all {len(site.machines)} machines are ready"
     await eventually(lambda: site.sh(f"kairos status | tee /dev/stderr | grep '{expected}'"), TIMEOUT)
@@ -50,7 +45,7 @@ async def switch_laptop(site, archive):
     await site.sh("find $XDG_RUNTIME_DIR -name bridge.json -delete")
     await until_healthy(site)
     [bridge] = (await site.laptop.run("pgrep", "-au", str(UID), "-f", "bridge --on-demand")).stdout.splitlines()
-    assert build_of(archive) in bridge
+    assert archive.parent.name in bridge
 
 
 async def upgrade_by_hand(site, machine):
@@ -84,7 +79,7 @@ async def test_both_laptops_back_up_apply_and_remove_halfway_and_kubernetes_neve
 ):
     await install_on_laptop(site, released_archive)
     master, last, first, never = await deploy(site, is_real=is_real)
-    assert builds(site) == {build_of(released_archive)}
+    assert builds(site) == {released_archive.parent.name}
     starts = dict(zip(site.machines, await kubernetes_starts(site), strict=True))
 
     await upgrade_by_hand(site, first)
@@ -108,6 +103,6 @@ async def test_both_laptops_back_up_apply_and_remove_halfway_and_kubernetes_neve
     assert builds(site) == {site.archive.parent.name}
     later_settings.unlink()
     await site.sh("kairos rollout resume agent")
-    assert last.path("/opt/kairos/current").readlink().name == build_of(released_archive)
+    assert last.path("/opt/kairos/current").readlink().name == released_archive.parent.name
     await until_healthy(site)
     assert await kubernetes_starts(site) == [starts[each] for each in site.machines]

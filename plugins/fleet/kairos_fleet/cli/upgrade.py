@@ -8,7 +8,7 @@ from kairos_fleet.cli.upgrade_kubernetes import kubernetes
 _EXAMPLES = examples(
     {
         "kairos upgrade kubernetes v1.34.3": "Upgrade Kubernetes: first the masters, then the workers.",
-        "kairos upgrade agent kairos-0.8.0-linux-amd64.tar.gz": "Upgrade Kairos from the archive of a release.",
+        "kairos upgrade agent kairos-0.9.0-linux-amd64.tar.gz": "Upgrade Kairos from the archive of a release.",
         "kairos upgrade agent": "Give the machines this computer's Kairos and plugins.",
     }
 )
