@@ -7,19 +7,42 @@ forward. The forward runs as `nobody`, without a TUN device. The benchmark fails
 from __future__ import annotations
 
 import asyncio
+import json
 import sys
 from pathlib import Path
 from statistics import median
 
 import click
-from relayed_vpn import VPN_TIMEOUT, stream, until_path
 
 from kairos_testing.agents import Network, launch, until
 from kairos_testing.lab import Lab, Machine
 
 LEAST_RATIO = 0.5
+VPN_TIMEOUT = 60.0
 DIRECTIONS = {"there": (), "back": ("--reverse",)}
 AS_NOBODY = ("unshare", "--mount", "sh", str(Path(__file__).parents[1] / "tests/system/as_nobody.sh"))
+
+
+async def until_direct(client: Machine, address: str) -> None:
+    """Wait until the VPN has a direct path. Raises TimeoutError."""
+    async with asyncio.timeout(VPN_TIMEOUT):
+        while True:
+            await client.run("ping", "-c", "1", "-w", f"{VPN_TIMEOUT:.0f}", address, timeout=2 * VPN_TIMEOUT)
+            peers = json.loads((await client.run("kairos", "vpn", "peers", "--json")).stdout)
+            if all((peer["path"] or "").startswith("direct") for peer in peers):
+                return
+            await asyncio.sleep(0.5)
+
+
+async def stream(client: Machine, address: str, seconds: int, *options: str) -> float:
+    """Return the Mbit/s of one TCP stream."""
+    command = ("iperf3", "--client", address, "--time", str(seconds), "--json", *options)
+    await asyncio.sleep(1)  # the server may still be finishing the last test
+    output = await client.run(*command, timeout=seconds + VPN_TIMEOUT)
+    result = json.loads(output.stdout)
+    if "sum_received" not in result["end"]:
+        raise click.ClickException(f"iperf3: {result.get('error')}")
+    return float(result["end"]["sum_received"]["bits_per_second"]) / 1e6
 
 
 async def prepare(lab: Lab) -> tuple[Machine, str]:
@@ -29,7 +52,7 @@ async def prepare(lab: Lab) -> tuple[Machine, str]:
     network = Network.new(2)
     agents = await launch([client, server], network, role="none")
     seen = await until(agents, lambda seen: all(each["me"]["address"] for each in seen), VPN_TIMEOUT, "a VPN")
-    await until_path(client, seen[1]["me"]["address"], "direct")
+    await until_direct(client, seen[1]["me"]["address"])
     await server.start("iperf3", "--server")
     await client.run("install", "-d", "-o", "65534", "/run/nobody")  # its state is deleted with the machine
     command = (*AS_NOBODY, "rm /dev/net/tun", sys.base_prefix, "kairos", "forward", "server:5201", "--dht=false")

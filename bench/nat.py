@@ -26,10 +26,10 @@ from statistics import median
 from typing import Any
 
 import click
-from reconnect import install_with_public_pace, spread
+from idling.commits import LAST_RELEASE, install_commit
 
 from kairos_testing.agents import Agent, Status, fork_server, install_engine, until
-from kairos_testing.lab import ForkServer, Lab, Machine, dht
+from kairos_testing.lab import ForkServer, Lab, Machine
 from kairos_testing.lab.internet import Internet, Site
 from kairos_testing.lab.site import Router
 from kairos_testing.sites import TIMEOUT, default_token, minimal_config, until_pings
@@ -114,8 +114,6 @@ class Pair:
         await asyncio.gather(*(machine.power_off() for machine in self.machines))
 
     async def _start_agents(self, agents: Sequence[Agent], **p2p: Any) -> None:
-        if not self.run.is_ours:
-            p2p["bootstrap"] = list(dht.BOOTSTRAP)
         for agent in agents:
             agent.configure(minimal_config(self.token, minimum_nodes=3, **p2p))  # two nodes then start no cluster
             await agent.start()
@@ -202,6 +200,10 @@ def times(runs: Sequence[Run]) -> list[float]:
     return [run.seconds for run in runs if run.seconds is not None]
 
 
+def spread(seconds: Sequence[float]) -> str:
+    return f"{median(seconds):.1f} ({min(seconds):.0f} to {max(seconds):.0f})"
+
+
 def summary(runs: Sequence[Run]) -> str:
     seconds = times(runs)
     return f"{len(seconds)} of {len(runs)}, {spread(seconds) if seconds else 'no path'}" if runs else "not run"
@@ -249,13 +251,13 @@ def report(runs: Sequence[Run], against: str) -> list[str]:
 @click.option("--cell", "cells", multiple=True, type=click.Choice(CELLS), help="Only this one; repeatable.")
 @click.option("--runs", default=20, type=click.IntRange(1), help="Runs of each cell that needs NAT probing.")
 @click.option("--compared-runs", default=3, type=click.IntRange(1), help="Runs of each other cell that connects.")
-@click.option("--against", default="0fc96afe", metavar="COMMIT", help="The commit to compare with.")
+@click.option("--against", default=LAST_RELEASE, metavar="COMMIT", help="The commit to compare with.")
 @click.option("--jobs", default=16, type=click.IntRange(1), help="Runs at the same time. They mostly wait.")
 def main(cells: tuple[str, ...], runs: int, compared_runs: int, against: str, jobs: int) -> None:
     probed = [cell for cell in cells or CELLS if cell in PROBED]
     compared = [cell for cell in cells or CELLS if cell not in PROBED]
     with tempfile.TemporaryDirectory() as directory, fork_server() as forks:
-        other = install_with_public_pace(against, Path(directory)) if compared else ""
+        other = install_commit(against, Path(directory)) if compared else ""
         first = [*side_by_side(compared, other), *(Run(cell, "kairos") for cell in probed * runs)]
         done = perform_all(first, forks, jobs)
         connecting = [cell for cell in compared if times([run for run in done if run.cell == cell])]

@@ -19,6 +19,9 @@ SYSTEM_PYTHON = "/usr/bin/python3"
 
 LAST_WITH_SYSTEM_PYTHON = "ed89893c"
 
+LAST_RELEASE = "ed89893c"
+"""The commit with which a benchmark compares the working tree by default."""
+
 
 def _git(*arguments: str) -> str:
     return subprocess.check_output(["git", *arguments], cwd=ROOT, text=True)

@@ -10,17 +10,17 @@ from typing import Any
 
 from kairos_testing.agents import Agent, Network, Status, until
 from kairos_testing.images import web_application
-from kairos_testing.kubernetes import Distribution, Kubectl
+from kairos_testing.kubernetes import K3sRelease, Kubectl
 from kairos_testing.kubernetes.ingress import application_objects
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, Machine
 
 TIMEOUT = 600.0
-"""Seconds for one step. Three clusters form at the same time."""
+"""Seconds for one step."""
 
 _KEY = "/etc/kairos/operator.key"
 _IMAGE = "/run/tmp/shop.tar"
-_OF_NEW_CLUSTERS = {"network_id": "kairos", "dns": True}
+_OF_USERS = {"network_id": "kairos", "dns": True}
 """The settings of a user's cluster, where those of the test kit differ."""
 
 
@@ -31,22 +31,17 @@ async def start_without_kubernetes(lab: Lab, program: str) -> None:
     await until(agents, _are_connected, TIMEOUT, "a network")
 
 
-async def start_cluster(
-    lab: Lab, program: str, distribution: Distribution, restic: Path, extra: Mapping[str, Any]
-) -> Machine:
-    """Form a cluster with an application, and return its master. `extra` has more settings of the section p2p."""
-    kubeadm = distribution.settings()
-    for component in ("controllerManager", "scheduler"):  # with leader election, they exit if a busy host stalls etcd
-        kubeadm["cluster"][component] = {"extraArgs": [{"name": "leader-elect", "value": "false"}]}
-    settings = {**_OF_NEW_CLUSTERS, "plugins": {"engine": "kubeadm"}, "volumes": {"restic": str(restic)}, **extra}
+async def start_cluster(lab: Lab, program: str, k3s: K3sRelease, restic: Path, *, is_metered: bool) -> Machine:
+    """Form a cluster with an application, and return its master."""
+    settings = {**_OF_USERS, "volumes": {"restic": str(restic)}, "metered": is_metered}
     network = Network.new(len(lab.machines), operator=True)
-    await asyncio.gather(*map(distribution.install, lab.machines))
-    agents = await _install(lab.machines, program, network.cloud_config(sections={"kubeadm": kubeadm}, **settings))
+    await asyncio.gather(*map(k3s.install, lab.machines))
+    agents = await _install(lab.machines, program, network.cloud_config(sections=k3s.sections(), **settings))
     seen = await until(agents, _are_ready, TIMEOUT, "Kubernetes is ready")
     [master] = (each for each, status in zip(lab.machines, seen, strict=True) if status["me"]["role"] != "worker")
     master.path(_KEY).touch(0o600)
     master.path(_KEY).write_text(network.operator_key)
-    kubectl = Kubectl(master, "/etc/kubernetes/admin.conf", (str(distribution.kubectl),))
+    kubectl = Kubectl(master, k3s.admin_kubeconfig, ("/usr/local/bin/kubectl",))
     worker = next(status["me"] for status in seen if status["me"]["role"] == "worker")
     await _add_application(master, program, kubectl, worker)
     return master
@@ -72,9 +67,6 @@ async def _add_application(master: Machine, program: str, kubectl: Kubectl, work
     deployment, *others = application_objects("shop", "localhost:376/shop:1")
     deployment["spec"]["template"]["spec"]["nodeSelector"] = {"kubernetes.io/hostname": worker["name"]}
     await eventually(partial(kubectl.apply, deployment, *others), TIMEOUT)
-    # An ingress controller would set this. It is left out, because its cost is not that of Kairos.
-    status = f'{{"status": {{"loadBalancer": {{"ingress": [{{"ip": "{worker["address"]}"}}]}}}}}}'
-    await kubectl.run("patch", "ingress", "shop", "--subresource=status", "--type=merge", f"--patch={status}")
     await kairos("https", "enable")
     await kubectl.run("rollout", "status", "deployment/shop", f"--timeout={TIMEOUT:.0f}s", timeout=TIMEOUT)
     await kairos("volume", "backup", "shop")

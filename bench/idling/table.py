@@ -70,8 +70,7 @@ def comparison(ours: Results, theirs: Results, commit: str) -> str:
     lines = [("node", "what", "result", commit, "ratio", "aim"), ("---",) * 6]
     for row in ROWS:
         if row.node in ours:
-            # The other commit runs no metered cluster.
-            baseline = theirs.get(WORKER if row.node == METERED else row.node, {})
+            baseline = theirs.get(row.node, {})
             lines.append(_cells(row, ours[row.node][row.figure], baseline.get(row.figure)))
     return _markdown(lines)
 

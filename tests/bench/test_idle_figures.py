@@ -38,10 +38,10 @@ def test_a_file_that_is_changed_twice_is_named_once() -> None:
     assert import_module("idling.meter").changed_inodes(TRACE) == {"1311"}
 
 
-def test_a_metered_worker_is_compared_with_a_usual_one_and_a_missed_aim_is_bold() -> None:
+def test_a_node_is_compared_with_that_of_another_commit_and_a_missed_aim_is_bold() -> None:
     table = import_module("idling.table")
     ours = {table.WORKER: figures(100), table.METERED: figures(100)}
-    lines = table.comparison(ours, {table.WORKER: figures(50)}, "old").splitlines()
+    lines = table.comparison(ours, dict.fromkeys(ours, figures(50)), "old").splitlines()
     assert "| worker | traffic, MB a day | 100 | 50 | 2.00 | ≤ 105 |" in lines
     assert "| metered worker | traffic, MB a day | **100** | 50 | 2.00 | ≤ 70 |" in lines
     assert "| worker | disk writes, MB a day | **100** | 50 | 2.00 | ≤ 0 |" in lines

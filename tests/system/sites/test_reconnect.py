@@ -1,4 +1,4 @@
-"""Sites with several machines reconnect after their addresses have changed. `bench/reconnect.py` times this."""
+"""Sites with several machines reconnect after their addresses have changed."""
 
 import asyncio
 
