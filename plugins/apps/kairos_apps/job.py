@@ -96,7 +96,8 @@ class AppsJob(Job):
             verdict = Severity.WRONG if _count(entry, "down") > len(outages) else Severity.NOTE
             findings.append(Finding(_OUTAGES, verdict, message, Command("kairos open"), code="more-outages"))
         findings += _notes_in(health_entry(self._host, WORKLOAD_HEALTH))
-        if self._monitor and self._host.engine_state is EngineState.READY and (reason := self._monitor.blindness):
+        is_ready_master = self._host.kubeconfig is not None  # the monitor outlasts the role
+        if is_ready_master and self._monitor and (reason := self._monitor.blindness):
             message = f"this master does not know the state of the applications, because {reason}"
             findings.append(Finding("applications", Severity.NOTE, message, Command("kairos engine logs"), kind=_BLIND))
         findings += examine_lan_only(self._host, self._pool)

@@ -345,10 +345,20 @@ async def test_a_master_that_cannot_list_the_pods_claims_nothing(cluster, monkey
     await cluster.add(*working("shop"))
     await until_state(cluster.host, "shop", "unknown", "it cannot list the objects of the kind Pod")
     await until(lambda: not cluster.host.published(HEALTH))
-    cluster.host.engine_state = EngineState.READY
     assert "applications-unchecked" in [each.code for each in cluster.host.jobs["apps"].examine()]
     cluster.broken.clear()
     await until_state(cluster.host, "shop", "ready")
+
+
+async def test_a_master_that_has_become_a_worker_does_not_report_that_it_cannot_list(cluster, monkeypatch):
+    monkeypatch.setattr(monitor, "BLIND_TIME", 0.1)
+    cluster.broken.add("pods")
+    await cluster.add(*working("shop"))
+    job = cluster.host.jobs["apps"]
+    await until(lambda: "applications-unchecked" in [each.code for each in job.examine()])
+    cluster.host.engine_state = EngineState.READY
+    cluster.host.kubeconfig = None
+    assert "applications-unchecked" not in [each.code for each in job.examine()]
 
 
 async def test_an_application_with_huge_names_hides_no_other(cluster):
