@@ -151,6 +151,9 @@ class K3sDatastore(Datastore):
                 if agents and launch.agent_token_file and not is_present(self._disk.path(launch.agent_token_file)):
                     await finish_in_thread(self._disk.write, File(launch.agent_token_file, f"{agents}\n"))
                 await self._replace(files, snapshot, launch)
+                # Against the arguments of the replaced cluster, the backup's settings would look like a change.
+                if is_present(self._disk.path(ARGUMENTS)):
+                    await finish_in_thread(self._disk.write, File(ARGUMENTS, json.dumps(launch.arguments)))
                 if snapshot.node_name == _node_name(launch):  # the cluster knows this name by the old password
                     await finish_in_thread(files.export_keys, self._disk.root, [_NODE_PASSWORD])
             self._disk.remove(MEMORY)

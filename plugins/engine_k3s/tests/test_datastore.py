@@ -256,6 +256,24 @@ async def test_a_restore_keeps_the_files_that_flags_name_and_brings_the_encrypti
     assert (policy.read_text(), keys.read_text()) == ("the policy", "the keys")
 
 
+async def test_the_flags_of_a_restored_backup_are_no_change_of_the_cluster_that_it_replaces(
+    machine: Make, tmp_path: Path
+) -> None:
+    flags = ("--secrets-encryption", "--service-cidr=10.99.0.0/16")
+    old, new = machine("old"), machine("new")
+    engine = old.engine(*flags)
+    await engine.apply(old.plan(Role.MASTER))
+    await reached(engine, EngineState.READY)
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    await datastore_of(engine).stop_api()
+    await begun(new)
+
+    engine = new.engine(*flags)
+    assert await engine.pending_changes(new.plan(Role.MASTER))
+    plan = await datastore_of(engine).restore(tmp_path / "backup", snapshot, new.plan(Role.MASTER))
+    assert not await engine.pending_changes(plan)
+
+
 @pytest.mark.parametrize(
     ("before", "after"),
     [(Role.MASTER, Role.MASTER), (Role.MASTER, Role.CLUSTER_INIT), (Role.CLUSTER_INIT, Role.CLUSTER_INIT)],
