@@ -113,11 +113,11 @@ def _end_allowances(world: World) -> None:
 def _forgotten_departure(world: World, seen: Observation) -> str:
     """Return a machine whose Node a restore has brought back after the ledger forgot its `kairos leave`, or "".
 
-    It looks like one that has been offline for a day, so the status must advise its removal: see lost-master.md.
+    It looks like one that has been offline for a day, and lost-master.md says to remove it.
     """
     for name, left_at in world.model.departures.items() if world.model.is_just_restored else ():
         is_forgotten = name not in world.hosts and time.monotonic() - left_at > DAY
-        if is_forgotten and any(f"kairos node remove {name}" in each for each in seen.complaints):
+        if is_forgotten and any(each["name"] == name and each["state"] == "offline" for each in seen.members):
             return name
     return ""
 

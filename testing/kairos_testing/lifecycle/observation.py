@@ -88,7 +88,7 @@ class Observation:
     findings: Sequence[Row] = ()  # those below the status' summary. Each is also one of the complaints
     unix_now: float = 0
     rollouts: Sequence[Row] = ()
-    rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout would plan
+    rollout_machines: Sequence[str] = field(default=())  # the names that a new rollout knows, also those that are away
     key_holders: Sequence[str] | None = None  # the names in the list of the machines that have or had the keys
     volumes: Mapping[str, VolumeView] = field(default_factory=dict)  # by claim
     images: Mapping[str, Row] = field(default_factory=dict)  # the current rows of the list, by tag

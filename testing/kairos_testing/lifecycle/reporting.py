@@ -178,8 +178,19 @@ def _may_repeat(history: History, first: Notice, second: Notice) -> bool:
     if any(first.time - MEMORY < each < second.time for each in subject.lost_disks):
         return True  # two machines have had this name
     moment = Span(first.time - CRASH, first.time + CRASH)
+    if not second.is_open and _has_sent_while_cut_off(history, moment):
+        return True  # once the sides meet, a problem that is open on either one is open
     senders = (history.machines[each.sender] for each in (first, second))
     return any(moment.overlap([*each.outages, *each.stops]) for each in senders)
+
+
+def _has_sent_while_cut_off(history: History, moment: Span) -> bool:
+    """Return True if a sender has delivered a message during an outage of its own that includes a moment."""
+    return any(
+        moment.overlap([outage]) and Span(notice.time - 1, notice.time).overlap([outage])
+        for notice in history.notices
+        for outage in history.machines[notice.sender].outages
+    )
 
 
 def reports_have_a_cause(history: History) -> Iterator[str]:

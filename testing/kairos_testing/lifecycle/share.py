@@ -24,7 +24,8 @@ class Share:
     def changes(self, start: int = 0) -> list[Change]:
         """Return all changes so far, except the first `start`. Those since the last look come in a safe order."""
         hashes = self._look()
-        written = [name for name in sorted(hashes) if hashes[name] != self._hashes.get(name)]
+        # The newest index comes first. An older one may name files that were deleted after it was superseded.
+        written = [name for name in sorted(hashes, reverse=True) if hashes[name] != self._hashes.get(name)]
         deleted = sorted(self._hashes.keys() - hashes.keys())
         for name in (*sorted(written, key=_is_index), *sorted(deleted, key=_is_index, reverse=True)):
             self._changes.append(Change(time=time.time(), source="", name=name, sha256=hashes.get(name, "")))

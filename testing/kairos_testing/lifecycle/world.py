@@ -267,7 +267,7 @@ class World:
 
     async def observe(self) -> Observation:
         status = await self.laptop.get("status")
-        rollouts = await self.laptop.get("rollouts") or {"rollouts": [], "machines": []}
+        rollouts = await self.laptop.get("rollouts") or {"rollouts": [], "machines": [], "away": []}
         members = members_of(status)
         # Requests cost the machines CPU time, and are wasted while one of them is still on its way.
         is_served = any(each["state"] == "ready" for each in members)
@@ -289,7 +289,7 @@ class World:
             findings=status["findings"] if status else (),
             unix_now=time.time(),
             rollouts=rollouts["rollouts"],
-            rollout_machines=[each["name"] for each in rollouts["machines"]],
+            rollout_machines=[*(each["name"] for each in rollouts["machines"]), *rollouts["away"]],
         )
 
     async def volumes(self) -> dict[str, VolumeView]:

@@ -68,6 +68,14 @@ def test_a_message_may_be_repeated_only_after_a_crash():
     assert violated(notices=notices, machines={**LIFE.machines, "a": replace(SENDER, outages=[Span(1150, 1155)])}) == []
 
 
+def test_an_end_may_be_repeated_only_if_another_sender_has_delivered_while_it_was_cut_off():
+    machines = {**LIFE.machines, "b": replace(SENDER, outages=[OUTAGE, Span(1400, 1605)])}
+    notices = [OPENED, ENDED, replace(ENDED, time=1610)]
+    cut_off = replace(OPENED, time=1550, sender="b", code="cut-off")
+    assert "problems_are_reported_once" in violated(notices=notices, machines=machines)
+    assert "problems_are_reported_once" not in violated(notices=[*notices, cut_off], machines=machines)
+
+
 def test_an_end_needs_a_beginning():
     assert violated(notices=[OPENED, replace(ENDED, code="etcd-full")]) == ["problems_are_reported_once"]
 
