@@ -117,7 +117,7 @@ def _forgotten_departure(world: World, seen: Observation) -> str:
     """
     for name, left_at in world.model.departures.items() if world.model.is_just_restored else ():
         is_forgotten = name not in world.hosts and time.monotonic() - left_at > DAY
-        if is_forgotten and any(each["name"] == name and each["state"] == "offline" for each in seen.members):
+        if is_forgotten and any(each["name"] == name and not each["alive"] for each in seen.members):
             return name
     return ""
 

@@ -30,6 +30,7 @@ _NO_BACKUP_ONLINE = re.compile(
     r"(?:no online machine has a backup of (\S+), but the copy outside the cluster has one "
     r"|(\S+) may have a backup on ).*\nError: not restored: (?:\1|\2)\. "
 )
+_ALL_NODES_CORDONED = re.compile(r"every online node is cordoned or tainted\. .*\nError: not restored: [^,\s]+\. ")
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +133,8 @@ class Terminal:
         outcome = await self._follow(line, process)
         if is_on_laptop:
             await self.laptops.close()
-        if outcome.lacks_only_a_backup():  # the machine is removed, and `repair_volumes` restores the volume
+        # The machine is removed, and `repair_volumes` restores the volume on a node that it names.
+        if outcome.lacks_only_a_backup() or _ALL_NODES_CORDONED.search(outcome.text):
             return Outcome(outcome.line, 0, outcome.text)
         found = _ONLY_OLDER_BACKUPS.search(outcome.text)
         if found is None or not last_line(outcome.text).startswith(f"not restored: {found['claim']}. "):
