@@ -72,7 +72,8 @@ class NewMasters:
             return clean((await ask(self._host, peer, {"request": "master-check"})).get("problem"), 1000)
         except KairosError as error:
             if machine is not None and FILES in machine.accepts:
-                return f"it cannot be checked: {error}"
+                reason = str(error).rstrip(".")
+                return f"it cannot be checked: {reason}. Try again when it is ready: kairos status --watch"
         table, provided = await self._needs_of(peer) if is_master else await self._ask_needs()
         if provided or any(each.files for each in table.values()):
             return "it cannot get the masters' files, because its plugin fleet is missing or old: kairos upgrade agent"
