@@ -33,6 +33,9 @@ VERSIONS_PER_START = 10_000
 RENEW_INTERVAL = 10.0
 """Seconds between two renewals of a node's Lease, as by the kubelet."""
 
+FIRST_BEATS = 3
+"""A node that a server first learns of with at most so many heartbeats is new, and so has not stopped reporting."""
+
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
@@ -369,7 +372,8 @@ class Store:
             before = None if read_only else self._lasting(only_nodes)
             yield self._state
             for name, node in self._state["nodes"].items():
-                if _age(node) > self._ages.get(name, _age(node)):
+                has_just_registered = name not in self._ages and 0 < node.get("beats", 0) <= FIRST_BEATS
+                if has_just_registered or _age(node) > self._ages.get(name, _age(node)):
                     self._advanced[name] = self._clock()
                 self._ages[name] = _age(node)
             if not read_only and self._lasting(only_nodes) != before:
