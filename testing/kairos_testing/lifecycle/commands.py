@@ -57,14 +57,22 @@ async def perform(
     return output
 
 
-async def roll_out(world: World, kind: str, *words: str, seconds: float) -> None:
-    """Run a command that starts a rollout of this kind, until the rollout is complete. Raises Violation."""
+async def roll_out(
+    world: World, kind: str, *words: str, seconds: float, prepare_again: Callable[[], Awaitable[None]] | None = None
+) -> None:
+    """Run a command that starts a rollout of this kind, until the rollout is complete. Raises Violation.
+
+    `prepare_again` is called if the repeated command says that a fault has undone the operator's preparation.
+    """
     before = await world.rollout(kind)
 
     async def again() -> Outcome:
         rollout = await world.rollout(kind)
         if rollout is None or (before and rollout["id"] == before["id"]):
-            return await world.terminal.attempt(*words)
+            outcome = await world.terminal.attempt(*words)
+            if outcome.code and prepare_again and "run this command again" in outcome.text:
+                await prepare_again()
+            return outcome
         if rollout["status"] == "halted":
             return await world.terminal.attempt("rollout", "resume", kind)
         return await world.terminal.attempt("rollout", "status", kind, "--watch")

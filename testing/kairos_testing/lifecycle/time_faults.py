@@ -65,6 +65,7 @@ def _keeps_backups(fault: Disturbance) -> Disturbance:
     async def checked(world: World, command: Process | None, bystanders: list[Host]) -> None:
         before = set() if command else set((await _held_backups(world))[:KEPT_BACKUPS])
         await fault(world, command, bystanders)
+        before = {each for each in before if not _is_zeroed_everywhere(world, each)}
 
         async def are_held() -> bool:
             return before.issubset(await _held_backups(world))
@@ -73,6 +74,11 @@ def _keeps_backups(fault: Disturbance) -> Disturbance:
             await world.until(f"the backups {', '.join(sorted(before))} have holders again", are_held)
 
     return checked
+
+
+def _is_zeroed_everywhere(world: World, backup: str) -> bool:
+    """Return True if power cuts have destroyed a file of a backup on every live machine."""
+    return sum(name.startswith(backup) for name in world.zeroed_files) >= len(world.live)
 
 
 async def _held_backups(world: World) -> list[str]:

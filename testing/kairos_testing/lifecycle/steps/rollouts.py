@@ -179,9 +179,12 @@ async def undo(world: World) -> None:
     kind = world.random.choice(sorted(model.undoable))
     before = model.undoable.pop(kind)
     is_minor = kind == "kubernetes" and minor_of(before.definition.version) != minor_of(model.definition.version)
-    if is_minor and model.database:
-        await _restore_dump(world, model.database)
-    await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=_TURN[kind] * len(world.live))
+    restore_dump = partial(_restore_dump, world, model.database) if is_minor and model.database else None
+    if restore_dump:
+        await world.refuse("rollout", "undo", "kubernetes", "--yes")
+        await restore_dump()
+    seconds = _TURN[kind] * len(world.live)
+    await roll_out(world, kind, "rollout", "undo", kind, "--yes", seconds=seconds, prepare_again=restore_dump)
     if kind == "settings":
         model.define(replace(before.definition, version=model.definition.version))
     elif is_minor:
@@ -192,7 +195,6 @@ async def undo(world: World) -> None:
 
 async def _restore_dump(world: World, database: Database) -> None:
     """Do what the undo of a minor version asks a script to do first."""
-    await world.refuse("rollout", "undo", "kubernetes", "--yes")
     for master in await world.masters():
         (await world.terminal.attempt("engine", "stop", on=master)).require_success()
     world.terminal.note("  the dump of the database is restored")
