@@ -1,4 +1,4 @@
-"""No part of the manual grows unnoticed. To add words, first look for some that the code or another page already has."""
+"""No part of the manual grows unnoticed. To add words, first delete some that the code or another page has."""
 
 import subprocess
 from collections import Counter
