@@ -16,7 +16,10 @@ _VOLUME_LATE = "volume-backup-late"
 
 
 def backups_have_copies(model: Model, seen: Observation) -> Iterator[str]:
-    """A volume's newest backup is on another machine. While all others are off, the status may report it instead."""
+    """A volume's newest backup is on another machine.
+
+    While all others are off, it may be in the outside copy instead. Otherwise the status must report it.
+    """
     warnings = warnings_about_copies(seen)
     for claim in sorted(model.contents.claims & seen.volumes.keys()):
         view = seen.volumes[claim]
@@ -24,7 +27,7 @@ def backups_have_copies(model: Model, seen: Observation) -> Iterator[str]:
             continue
         if len(_live(seen)) > 1:
             yield f"the volume {claim} has its newest backup on no other machine"
-        elif _is_alone(seen) and not any(each["subject"] == claim for each in warnings):
+        elif _is_alone(seen) and not _is_outside(view, seen) and all(each["subject"] != claim for each in warnings):
             yield f"the status does not say that the volume {claim} has its newest backup on no other machine"
     for each in warnings:
         if not _is_true(each, model, seen):
@@ -62,6 +65,10 @@ def _is_late(view: VolumeView, volume: Volume, seen: Observation) -> bool:
 
 def _has_copy(view: VolumeView) -> bool:
     return view.newest is not None and bool(view.holders(view.newest.id) - {view.node})
+
+
+def _is_outside(view: VolumeView, seen: Observation) -> bool:
+    return seen.outside_copy is not None and view.newest in seen.outside_copy.volume_backups
 
 
 def _live(seen: Observation) -> set[str]:

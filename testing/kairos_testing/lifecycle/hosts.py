@@ -221,10 +221,10 @@ class Host:
         self.full_disks.end()
         await self._state.free()
 
-    async def get(self, route: str) -> Any:
+    async def get(self, *route: str) -> Any:
         """Return an answer of the agent's API, or None. This costs far less than a command."""
         try:
-            return await asyncio.to_thread(ApiClient(f"unix://{self.machine.path(SOCKET)}", {}).get, route)
+            return await asyncio.to_thread(ApiClient(f"unix://{self.machine.path(SOCKET)}", {}).get, *route)
         except ControlError, LabError:
             return None
 

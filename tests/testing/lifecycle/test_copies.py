@@ -8,7 +8,7 @@ import pytest
 from kairos_testing.lifecycle.copies import INTERVAL, backups_have_copies
 from kairos_testing.lifecycle.invariants import status_is_truthful
 from kairos_testing.lifecycle.model import Contents, Definition, Model, Volume
-from kairos_testing.lifecycle.observation import MachineView, Observation, VolumeView
+from kairos_testing.lifecycle.observation import MachineView, Observation, OutsideCopyView, VolumeView
 from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 MODEL = Model(
@@ -50,6 +50,13 @@ def observation(one, two, code="", *, is_two_on=False, unix_now=10):
 def test_copies_and_true_warnings_are_accepted(seen):
     assert list(backups_have_copies(MODEL, seen)) == []
     assert not any("a warning" in each for each in status_is_truthful(MODEL, seen))
+
+
+@pytest.mark.parametrize(("outside", "is_accepted"), [(OWN, True), (BEFORE_MOVE, False)])
+def test_a_machine_that_is_alone_needs_no_warning_if_the_outside_copy_has_its_newest_backup(outside, is_accepted):
+    copy = OutsideCopyView(newest_backup="", volume_backups=frozenset({outside}))
+    seen = replace(observation([BEFORE_MOVE, OWN], []), outside_copy=copy)
+    assert (list(backups_have_copies(MODEL, seen)) == []) == is_accepted
 
 
 @pytest.mark.parametrize(

@@ -174,13 +174,19 @@ async def _any_backup(world: World) -> Backup:
     return world.model.backups[-1]
 
 
+async def _is_unlisted_member(world: World, host: Host) -> bool:
+    """Return True for a lost master that the status omits, because a restore days later has deleted its Node."""
+    removal = None if host.is_on else await world.laptop.get("machines", host.name, "removal")
+    return removal is not None and removal["state"] == "present" and not removal["alive"]
+
+
 async def clear_away(world: World, lost: list[Host]) -> None:
-    """Let reinstalled machines take over, and remove the lost ones that the status still waits for."""
+    """Let reinstalled machines take over, and remove the lost ones that the cluster still waits for."""
     dead = {each["name"]: each["state"] for each in await world.members() if not each["alive"]}
     for host in lost:
         if host.is_on and host.name in dead:
             await membership.take_over(world, host)
-        elif dead.get(host.name, "removed") != "removed":
+        elif dead.get(host.name, "removed") != "removed" or await _is_unlisted_member(world, host):
             await membership.remove(world, host)
         elif not host.is_on:
             await membership.forget(world, host)
