@@ -396,6 +396,17 @@ async def test_a_power_cut_at_any_write_leaves_only_complete_backups(network, mo
     assert counts == {("boss", 1), ("boss", 2), ("one", 1), ("one", 2)}
 
 
+async def test_a_master_replaces_a_backup_that_was_damaged_before_it_had_a_copy(network, monkeypatch) -> None:
+    (boss,) = await network.with_master()
+    monkeypatch.setattr(master, "FIRST_DELAY", 0)
+    await network.until(boss.held)
+    damaged, _ = await boss.backups.create()
+    boss.backups.blobs.store.path(damaged.blob).write_bytes(bytes(damaged.blob.size))
+    await network.add("one")
+    await network.until(lambda: (health := boss.backups.health()).newest.rank > damaged.rank and health.copies)
+    assert damaged.id not in boss.held()
+
+
 async def test_damaged_metadata_on_disk_affects_only_its_own_backup(network) -> None:
     (boss,) = await network.with_master()
     first, second = await boss.take(), await boss.take()

@@ -330,12 +330,18 @@ class MasterDuties:
             return True
         has_new_key = newest.master == me and newest.recipient != backup_recipient(self._host)
         has_new_break = self._history.data_break not in (None, newest.data_break)  # the status reads it from a record
-        if is_requested or has_new_key or has_new_break:
+        if is_requested or has_new_key or has_new_break or self._has_lost_later_backup(newest):
             return True
         if newest.master == me and newest.targets != self._holdings.definition.targets():
             return True  # a restore of the newest backup must not undo an upgrade or applied settings
         is_lost = not any(map(seen.is_reachable, seen.holders(newest)))
         return is_lost or self._age(newest) >= self._settings.interval + lag
+
+    def _has_lost_later_backup(self, newest: Record) -> bool:
+        """Return True if this master has taken a backup after the newest one, and no longer has its file."""
+        own = (each for each in self._holdings.catalogue.records() if each.master == self._host.me.peer)
+        last = next(own, None)
+        return last is not None and last.rank > newest.rank and not self._holdings.blobs.store.has(last.blob)
 
     def _age(self, newest: Record) -> float:
         """Return the seconds since the newest backup, for the schedule."""
