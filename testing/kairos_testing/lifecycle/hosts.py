@@ -80,6 +80,7 @@ class Host:
         self.kubelet_outages = Outages()  # the machine was well, but no master could hear its kubelet
         self.full_disks = Outages()
         self.lost_disks: list[float] = []  # Unix times
+        self.rollbacks = 0  # how often its disk has gone back in time
         self.installed_with = ""  # a version of Kubernetes
         self.offered: set[str] = set()  # the versions that upgrades have offered it since then
         self.checked_starts = 0  # of Kubernetes, from this disk

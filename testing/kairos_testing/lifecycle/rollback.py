@@ -42,6 +42,7 @@ async def rolled_back_disk(world: World, command: Process | None, bystanders: li
     _copy_in_place(image, host.machine.directory / "disk")
     shutil.rmtree(image)
     host.checked_starts = checked_starts
+    host.rollbacks += 1
     await host.power_on()
 
     if had_objects:

@@ -96,13 +96,14 @@ async def _simulate_limits(world: World, hosts: list[Host], host: Host) -> None:
 
 async def _follow_slow_starts(world: World, hosts: Sequence[Host]) -> None:
     """Let the time jump while a k3s only waits. Every deadline still passes, but for a fraction of the CPU time."""
-    ends: dict[tuple[str, int], float] = {}  # by disk and number of the start
+    ends: dict[tuple[str, int, int], float] = {}
     async with asyncio.TaskGroup() as tasks:
         while True:
             now = time.monotonic()
             left = []
             for host in [each for each in hosts if each.is_on and world.engine.running(each.machine)]:
-                start = host.disk, len(world.engine.starts(host.machine))
+                # A disk that goes back in time takes its list of starts along, so their number can repeat.
+                start = host.disk, host.rollbacks, len(world.engine.starts(host.machine))
                 if start not in ends:
                     ends[start] = now + START_TIME
                     tasks.create_task(_record_kubelet_outage(world, host))
