@@ -27,7 +27,7 @@ jobs:
 
   acceptance:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 360
     strategy:
       fail-fast: false
       matrix:
