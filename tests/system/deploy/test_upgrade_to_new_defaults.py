@@ -26,6 +26,7 @@ from tests.system.security.visitors import daemon_set
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.acceptance, pytest.mark.timeout(2400)]
 
 IS_REAL = bool(os.environ.get("KAIROS_TEST_ENGINE"))
+ENGINE = os.environ.get("KAIROS_TEST_ENGINE") or "k3s"
 FILE = ".config/kairos/kairos.yaml"
 
 API_CLIENT = """
@@ -101,6 +102,7 @@ async def until_closed(machine, address, host):
 async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site, old):
     await install_on_laptop(site, old)
     settings = "  network_token: $(kairos generate-token --nodes 1)\n  minimum_nodes: 1\n  disable_dht: true"
+    settings += f"\n  plugins: {{engine: {ENGINE}}}"
     await site.sh(f'umask 077; mkdir -p .config/kairos; echo "#cloud-config\np2p:\n{settings}" >{FILE}')
     public, outsider = await deploy_application(site, "shop.kairos")
     [node] = site.machines
