@@ -158,13 +158,17 @@ class Bootstrap:
         await run_kubeadm(self._disk, "init", _CONFIG, skipped, "--skip-token-print", "--skip-certificate-key-print")
         await finish_in_thread(self._finish)
 
-    async def join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+    async def prepare_join(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Write kubeadm's configuration. A master also gets the cluster's keys, and makes room for itself."""
         record = self.record()
         secrets = replace(secrets, ca_hash=record.ca_hash) if record else secrets
         await finish_in_thread(self._disk.write, File(paths.KUBEADM_CONFIG, join_config(plan, self._settings, secrets)))
         if plan.role.is_master:
             await self._remove_own_etcd_member(plan)
             await self._report_stopped_kubelet(plan.node_name)
+
+    async def join(self) -> None:
+        """Run `kubeadm join`, after `prepare_join`."""
         await run_kubeadm(self._disk, "join", _CONFIG)
         await finish_in_thread(self._finish)
 

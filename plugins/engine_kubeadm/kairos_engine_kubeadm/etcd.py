@@ -1,9 +1,11 @@
-"""Removes members from the masters' etcd, through its JSON gateway. Source: etcd.io, dev-guide/api_grpc_gateway."""
+"""Lists and removes the members of etcd, through its JSON gateway. Source: etcd.io, dev-guide/api_grpc_gateway."""
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -19,6 +21,31 @@ CLIENT_PORT = 2379
 TIMEOUT = 10.0
 """Timeout of one etcd request, in seconds. etcd itself gives up on a change after 7."""
 
+SETTLE_TIMEOUT = 180.0
+"""Seconds that a new master waits for others to join or leave. A member whose agent is stopped does neither."""
+
+SETTLE_INTERVAL = 1.0
+"""Seconds between two lists of the members during that wait."""
+
+
+async def wait_until_settled(disk: Disk, masters: Callable[[], Sequence[str]]) -> None:
+    """Wait until each member is one of the serving masters, whose addresses `masters` returns.
+
+    Any other member is probably joining or leaving. kubeadm reads the members only once, so after a change it tries in
+    vain for five minutes: it connects to a member that is gone, or starts an etcd with the wrong list of peers.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SETTLE_TIMEOUT):
+            while not await _has_only(disk, masters()):  # noqa: ASYNC110 - etcd has no watch for its members
+                await asyncio.sleep(SETTLE_INTERVAL)
+
+
+async def _has_only(disk: Disk, hosts: Sequence[str]) -> bool:
+    for host in hosts:
+        with suppress(OSError, ValueError):
+            return all(not _addresses(member).isdisjoint(hosts) for member in await _members(disk, host))
+    return False
+
 
 async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: Collection[str] = ()) -> None:
     """Remove a node's etcd member, if it has one. The hosts are tried in order until one works. Raises EngineError.
@@ -28,8 +55,8 @@ async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: 
     reason = "no other master runs etcd"
     for host in hosts:
         try:
-            for member in (await _call(disk, host, "list", {})).get("members", ()):
-                peers = {urlsplit(url).hostname for url in member.get("peerURLs", ())}
+            for member in await _members(disk, host):
+                peers = _addresses(member)
                 if member.get("name") == name or ("name" not in member and not peers.isdisjoint(addresses)):
                     await _call(disk, host, "remove", {"ID": member["ID"]})
         except (OSError, ValueError) as error:
@@ -39,6 +66,14 @@ async def remove_member(disk: Disk, hosts: Sequence[str], name: str, addresses: 
     raise EngineError(
         f"cannot remove {name} from etcd, which needs more than half of the masters to be running ({reason})"
     )
+
+
+async def _members(disk: Disk, host: str) -> Sequence[dict[str, Any]]:
+    return list((await _call(disk, host, "list", {})).get("members", ()))
+
+
+def _addresses(member: dict[str, Any]) -> set[str | None]:
+    return {urlsplit(url).hostname for url in member.get("peerURLs", ())}
 
 
 async def _call(disk: Disk, host: str, verb: str, body: dict[str, Any]) -> Any:

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from kairos_core import API_PORT, Address, EngineError, NodePlan, Role
 from kairos_core.system.files import is_present
-from kairos_engine_kubeadm import paths
+from kairos_engine_kubeadm import etcd, paths
 from kairos_engine_kubeadm.addons import apply_addons, forget_addons, reset_kubelet_keys
 from kairos_engine_kubeadm.bootstrap import Bootstrap
 from kairos_engine_kubeadm.certificates import KubeletCredentials
@@ -48,6 +48,7 @@ ADDONS_INTERVAL = 1800.0
 NODE_GRACE = 120.0
 """Seconds in which a Node without a kubelet stops being Ready: 50, and more if the controllers have just started."""
 
+_JOINING = "kubeadm is joining the cluster"
 _NAME_IN_USE = 'status "Ready" already exists'
 _SYSCTLS = ("net/ipv4/ip_forward", "net/bridge/bridge-nf-call-iptables")
 _log = logging.getLogger(__name__)
@@ -221,10 +222,9 @@ class Reconciler:
 
     async def _run_kubeadm(self, action: Action) -> None:
         is_init = action is Action.INIT
-        self.activity = "kubeadm is creating the cluster" if is_init else "kubeadm is joining the cluster"
+        self.activity = "kubeadm is creating the cluster" if is_init else _JOINING
         if not is_init:
-            hosts = [each.host for each in self._masters()]
-            await self._bootstrap.leave_etcd_after_failed_join(self.plan, self.secrets, hosts)
+            await self._bootstrap.leave_etcd_after_failed_join(self.plan, self.secrets, self._master_hosts())
         await self._reset()
         self._addons = (None, 0.0)
         self._nodes.subnets = None
@@ -233,8 +233,19 @@ class Reconciler:
             raise EngineError("no master has an IPv4 address, which the kubeadm engine needs. Turn on the VPN.")
         await self._endpoint.point_at(masters[self._attempts % len(masters)] if masters else None)
         self._attempts += 1
-        await (self._bootstrap.init if is_init else self._bootstrap.join)(self.plan, self.secrets)
+        await (self._bootstrap.init(self.plan, self.secrets) if is_init else self._join())
         await self.converge_kubelet()  # the configuration from the cluster may have its own memory reserve
+
+    async def _join(self) -> None:
+        await self._bootstrap.prepare_join(self.plan, self.secrets)
+        if self.plan.role.is_master:
+            self.activity = "waiting until no other master is joining or leaving etcd"
+            await etcd.wait_until_settled(self._disk, self._master_hosts)
+            self.activity = _JOINING
+        await self._bootstrap.join()
+
+    def _master_hosts(self) -> list[str]:
+        return [each.host for each in self._masters()]
 
     def _masters(self) -> list[Address]:
         """Return the API server addresses of the other live masters. Invalid addresses are skipped.

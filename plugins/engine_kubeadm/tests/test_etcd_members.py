@@ -1,4 +1,4 @@
-"""Members are removed through etcd's JSON gateway, which sends its answers in chunks."""
+"""Members are listed and removed through etcd's JSON gateway, which sends its answers in chunks."""
 
 import asyncio
 import json
@@ -46,3 +46,32 @@ async def test_a_refusal_is_an_error_with_its_reason(monkeypatch):
     async with gateway(monkeypatch, (200, MEMBERS), (503, {"message": "unhealthy cluster"})):
         with pytest.raises(EngineError, match=r"127\.0\.0\.1: unhealthy cluster"):
             await etcd.remove_member(DISK, ["127.0.0.1"], "two")
+
+
+def members(*hosts):
+    return 200, {"members": [{"ID": host, "peerURLs": [f"https://{host}:2380"]} for host in hosts]}
+
+
+async def test_a_new_master_waits_until_a_leaving_member_is_gone(monkeypatch):
+    monkeypatch.setattr(etcd, "SETTLE_INTERVAL", 0)
+    leaving, refused, gone = members("127.0.0.1", "127.0.0.2"), (503, {}), members("127.0.0.1")
+    async with gateway(monkeypatch, leaving, refused, gone) as requests:
+        await etcd.wait_until_settled(DISK, lambda: ["127.0.0.1"])
+    assert len(requests) == 3
+
+
+async def test_a_new_master_waits_until_a_joining_member_serves(monkeypatch):
+    monkeypatch.setattr(etcd, "SETTLE_INTERVAL", 0)
+    serving = iter([["127.0.0.1"], ["127.0.0.1", "127.0.0.2"]])
+    both = members("127.0.0.1", "127.0.0.2")
+    async with gateway(monkeypatch, both, both) as requests:
+        await etcd.wait_until_settled(DISK, lambda: next(serving))
+    assert len(requests) == 2
+
+
+async def test_a_member_without_an_agent_does_not_keep_a_new_master_out(monkeypatch):
+    monkeypatch.setattr(etcd, "SETTLE_TIMEOUT", 0.2)
+    monkeypatch.setattr(etcd, "SETTLE_INTERVAL", 3600)
+    async with gateway(monkeypatch, members("127.0.0.1", "127.0.0.2")) as requests:
+        await etcd.wait_until_settled(DISK, lambda: ["127.0.0.1"])
+    assert len(requests) == 1

@@ -94,6 +94,7 @@ async def test_the_application_and_its_objects_outlive_all_three_masters(forks):
             await old.machine.power_off()
             cluster.masters = [successor if each is old else each for each in cluster.masters]
             await until(cluster.masters, are_masters, TIMEOUT, "three masters")
+            assert "kubeadm join failed" not in (successor.machine.directory / "log/kairos.log").read_text()
 
         for agent in new:
             await agent.stop()
