@@ -6,6 +6,7 @@ import re
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from kairos_engine_kubeadm import etcd
@@ -70,8 +71,9 @@ async def test_a_new_master_waits_until_a_joining_member_serves(monkeypatch):
 
 
 async def test_a_member_without_an_agent_does_not_keep_a_new_master_out(monkeypatch):
-    monkeypatch.setattr(etcd, "SETTLE_TIMEOUT", 0.2)
+    call = AsyncMock(return_value=members("127.0.0.1", "127.0.0.2")[1])  # a real request would race the timeout
+    monkeypatch.setattr(etcd, "_call", call)
+    monkeypatch.setattr(etcd, "SETTLE_TIMEOUT", 0)
     monkeypatch.setattr(etcd, "SETTLE_INTERVAL", 3600)
-    async with gateway(monkeypatch, members("127.0.0.1", "127.0.0.2")) as requests:
-        await etcd.wait_until_settled(DISK, lambda: ["127.0.0.1"])
-    assert len(requests) == 1
+    await etcd.wait_until_settled(DISK, lambda: ["127.0.0.1"])
+    call.assert_awaited_once()
