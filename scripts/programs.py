@@ -18,6 +18,7 @@ from pathlib import Path
 import pytest
 
 LIST = Path(__file__).with_suffix(".txt")
+SCRIPTS = sysconfig.get_path("scripts")
 
 EVERY_TEST = ("lab", "test")
 MARKERS = ("thorough", "vm")
@@ -96,7 +97,7 @@ class DeclaredPrograms:
 
     @contextmanager
     def _path(self, groups: tuple[str, ...]) -> Iterator[None]:
-        directories = [sysconfig.get_path("scripts"), *(str(self._directory / group) for group in groups)]
+        directories = [SCRIPTS, *(str(self._directory / group) for group in groups)]
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("PATH", os.pathsep.join(directories))
             yield

@@ -24,7 +24,7 @@ LARGE_PARTS = {"cryptography.x509", "urllib.request"}
 def libraries() -> set[str]:
     """Return the top-level packages outside the standard library that Kairos imports anywhere."""
     sources = (*ROOT.glob("kairos_*/**/*.py"), *ROOT.glob("plugins/*/kairos_*/**/*.py"))
-    pattern = re.compile(r"^ *(?:from|import) (\w+)", re.MULTILINE)
+    pattern = re.compile(r"^ *(?:lazy )?(?:from|import) (\w+)", re.MULTILINE)
     return {name for path in sources for name in pattern.findall(path.read_text())} - sys.stdlib_module_names
 
 

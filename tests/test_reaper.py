@@ -50,8 +50,8 @@ def test_a_leftover_daemon_is_killed_and_reported_with_the_test_that_started_it(
 
 def test_ctrl_c_reaches_a_test_worker_that_runs_in_its_own_session() -> None:
     heeded = "import signal; signal.signal(2, signal.default_int_handler)"  # background jobs inherit it as ignored
-    worker = f"{heeded}; import os, time; os.setsid(); print('ready', flush=True); time.sleep(60)"
-    program = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {worker!r}])"
+    worker = f"{heeded}; import os, time; os.setsid(); print('ready'); time.sleep(60)"
+    program = f"import subprocess, sys; subprocess.run([sys.executable, '-uc', {worker!r}])"
     command = [sys.executable, str(REAPER), sys.executable, "-c", program]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as reaper:
         assert reaper.stdout is not None

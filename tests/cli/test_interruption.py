@@ -16,7 +16,7 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 signal.signal(signal.SIGINT, signal.SIG_IGN if sys.argv[1] == "background" else signal.default_int_handler)
 interrupt_on_termination()
 try:
-    print("working", flush=True)
+    os.write(1, b"working\\n")  # after a call with keywords, Python would run the handler only when the sleep ends
     asyncio.run(asyncio.sleep(60)) if sys.argv[1] == "event loop" else time.sleep(60)
 except KeyboardInterrupt:
     signal.raise_signal(signal.SIGHUP)

@@ -97,6 +97,7 @@ async def lose_a_disk(lab):
     assert cluster.file_on(master).read_text() == "second"
 
 
+@pytest.mark.simulation
 def test_a_volume_returns_after_a_dead_disk_and_can_be_moved_exported_and_forgotten():
     run(lose_a_disk)
 
@@ -130,6 +131,7 @@ async def get_an_operator_key(lab):
     assert (await cluster.volume())["problem"] is None, "the token gives no more orders"
 
 
+@pytest.mark.simulation
 def test_a_later_operator_key_keeps_the_backups_and_the_choice_to_turn_them_off():
     run(get_an_operator_key)
 
@@ -151,6 +153,7 @@ async def restore_the_cluster_after_a_move(lab):
     assert (await cluster.volume())["node"] == target.name
 
 
+@pytest.mark.simulation
 def test_a_restore_of_the_cluster_right_after_a_move_keeps_the_volume_on_its_new_node():
     run(restore_the_cluster_after_a_move)
 
@@ -168,6 +171,7 @@ async def get_a_second_machine(lab):
     assert "copies" not in await cluster.kairos("status")
 
 
+@pytest.mark.simulation
 def test_the_status_says_when_the_backups_are_only_on_their_own_disk():
     run(get_a_second_machine)
 
@@ -193,6 +197,7 @@ async def lose_the_only_machine(lab):
     assert cluster.file_on(new).read_text() == "first"
 
 
+@pytest.mark.simulation
 def test_a_new_machine_with_the_same_token_gets_the_volume_from_the_outside_copy():
     run(lose_the_only_machine)
 

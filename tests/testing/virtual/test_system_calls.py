@@ -170,7 +170,7 @@ async def a_handler_runs_and_a_killed_process_cleans_nothing_up(directory):
     code = (
         "import signal, sys, time\n"
         "signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))\n"
-        "try: print('ready', flush=True); time.sleep(60)\n"
+        "try: print('ready'); sys.stdout.flush(); time.sleep(60)\n"
         "finally: print('cleaned')"
     )
     for number, expected in ((signal.SIGTERM, (7, b"cleaned\n")), (signal.SIGKILL, (-9, b""))):
