@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from kairos_core.host.files import write_whole
-from kairos_core.registry.configuration import Documents
+lazy from kairos_core.registry.configuration import Documents  # an agent must not load pydantic
 
 RECORD = "files.sha256"
 """The file in the agent's run directory."""

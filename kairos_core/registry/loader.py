@@ -14,6 +14,7 @@ from dataclasses import dataclass, replace
 from email.parser import HeaderParser
 from functools import lru_cache
 from importlib.metadata import Distribution, EntryPoint
+lazy from difflib import get_close_matches
 
 import pluggy
 
@@ -195,8 +196,6 @@ def checked_hooks(plugin: object) -> list[Kind]:
 
 
 def _checked_hook(name: str, function: object) -> Kind:
-    from difflib import get_close_matches  # noqa: PLC0415 - only a mistake needs it
-
     if name not in _HOOKS:
         near = get_close_matches(name, _HOOKS, n=1)
         advice = f"did you mean {near[0]}?" if near else f"the hooks are {', '.join(_HOOKS)}"
