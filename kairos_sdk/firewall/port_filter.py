@@ -9,7 +9,6 @@ from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
 
-from kairos_core.agent.plan_preview import closed_ports_of
 from kairos_core.config import Config
 from kairos_core.errors import NetworkError
 from kairos_core.host.lan_interfaces import is_hardware
@@ -21,6 +20,7 @@ from kairos_sdk.firewall.rules import TABLE, PortFilter
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
 from kairos_sdk.kernel.nft import delete_table
+lazy from kairos_core.agent.plan_preview import closed_ports_of
 
 logger = logging.getLogger(__name__)
 
