@@ -17,7 +17,7 @@ from kairos_testing.isolation import ISOLATED
 
 pytest_plugins = ["changed.only", "lanes", "open_connections", "programs", "timings"]
 
-gc.set_threshold(20_000)  # collection and simulations make millions of objects
+gc.set_threshold(50_000)  # collection and simulations make millions of objects
 
 os.environ |= ISOLATED  # before any test starts; child processes inherit it
 

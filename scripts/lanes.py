@@ -30,8 +30,8 @@ HANG_TIMEOUT = 600.0
 
 CHUNKS = {SYSTEM: 1}
 CHUNK = 2
-"""Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK in
-the cpu lane. Workers with fast tests are sent more than they finish, so they never wait; slow tests come first."""
+"""Tests sent to a worker at a time: one in the system lane, so that no slow test queues behind another, and CHUNK or
+--maxschedchunk in the cpu lane. Workers with fast tests are sent more than they finish; slow tests come first."""
 
 # The lines of a long error that are printed when a test fails. The summary at the end has the whole traceback.
 FIRST_ERROR_LINES = 10
@@ -103,7 +103,7 @@ class Lanes:
         for lane, workers in Counter(XSpec(spec).lane for spec in parse_tx_spec_config(session.config)).items():
             self._lanes[lane] = LoadScheduling(session.config, log)
             self._lanes[lane].numnodes = workers
-            self._lanes[lane].maxschedchunk = CHUNKS.get(lane, CHUNK)
+            self._lanes[lane].maxschedchunk = CHUNKS.get(lane, session.config.option.maxschedchunk or CHUNK)
 
     def _of(self, node: WorkerController) -> LoadScheduling:
         return self._lanes[node.gateway.spec.lane]

@@ -46,6 +46,7 @@ def release_in(directory, version):
     return directory
 
 
+@pytest.mark.integration
 def test_without_a_directory_the_stable_release_and_the_minor_version_before_it_are_downloaded(monkeypatch):
     with served() as releases:
         monkeypatch.setenv("KAIROS_K3S_URL", releases.url)

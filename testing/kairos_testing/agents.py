@@ -44,15 +44,27 @@ REST = 3.0
 busy machine, but agents that are polled constantly do no other work."""
 
 _IMPORTED_LATE = (
+    "cryptography.hazmat.backends.openssl.backend",
+    "kairos_app.builtin.edgevpn_api.routes",
+    "kairos_app.builtin.machine_health.job",
+    "kairos_app.install.agent_config",
+    "kairos_app.install.agent_protection",
     "kairos_apps.master",
+    "kairos_apps.monitor",
+    "kairos_core.runtime.enrollment_driver",
     "kairos_engine_k3s.datastore",
     "kairos_failover.master",
     "kairos_fleet.backup.master",
+    "kairos_fleet.cli.backup",
+    "kairos_fleet.cli.restore",
+    "kairos_fleet.cli.rollout",
     "kairos_fleet.first_start",
+    "kairos_fleet.fleet",
     "kairos_fleet.routes",
+    "kairos_volumes.cli.commands",
     "kairos_volumes.cluster.master",
 )
-"""Large modules that an agent imports only once it has a cluster."""
+"""Large modules that an agent or a command imports only when it needs them."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,6 +43,7 @@ def plan(old: Values, new: Values, answer: list[Any] | ControlError) -> tuple[st
     return plan_changes(RemoteClient(api, None), {NODE: (old, new)})[NODE]
 
 
+@pytest.mark.integration
 async def test_a_machine_parses_its_own_files_again_only_after_a_change(tmp_path: Path, monkeypatch) -> None:
     (own := tmp_path / "own.yaml").write_text(Network.new(1).cloud_config())
     host: Any = SimpleNamespace(config_paths=(str(own),), state_directory=tmp_path)
