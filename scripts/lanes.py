@@ -1,6 +1,6 @@
 """Runs tests in two groups of workers, called lanes: `system` for tests that mostly wait, and `cpu` for all others.
 
-    pytest --dist load --tx '4*popen//lane=system' --tx '3*popen//lane=cpu//nice=5'
+    pytest --dist load --tx '4*popen//lane=system' --tx '2*popen//lane=cpu//nice=5'
 
 System tests wait for timers and use less than half a CPU each, so they get more workers than there are CPUs. The other
 tests fill the gaps, and `nice` keeps them from delaying tests with deadlines. Each worker collects only its lane's
