@@ -29,6 +29,9 @@ def podman(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyP
     home = tmp_path_factory.mktemp("p")  # Podman limits the length of --runroot
     (home / ".config/containers").mkdir(parents=True)
     (home / ".config/containers/policy.json").write_text(json.dumps({"default": [{"type": "insecureAcceptAnything"}]}))
+    # By default, parallel tests would race to create one lock in /dev/shm.
+    (home / "containers.conf").write_text('[engine]\nlock_type = "file"\n')
+    monkeypatch.setenv("CONTAINERS_CONF", str(home / "containers.conf"))
     (home / "shop").mkdir()
     (home / "shop/Dockerfile").write_text("FROM scratch\nCOPY Dockerfile /\n")
     (home / "bin").mkdir()
