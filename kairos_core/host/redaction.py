@@ -50,6 +50,16 @@ _NAMED = re.compile(
     """
 )
 _KUBECONFIG = re.compile(r"(client-(?:key|certificate)-data:\s*)\S+")
+_FLAG = re.compile(r"(?P<name>--[a-z][a-z0-9-]*)(?:[= ](?P<value>.*))?", re.DOTALL)
+
+
+class _FlagWithValue(str):
+    """A secret such as `--flag=value` or `--flag value`, of which the flag's name may be shown."""
+
+    __slots__ = ()
+
+    def without_value(self, mark: str) -> str:
+        return re.sub(r"(?s)(?<=[= ]).*", lambda _: mark, self, count=1)
 
 
 def redacted(text: str, secrets: Iterable[str] = ()) -> str:
@@ -81,7 +91,7 @@ def without_database_errors(text: str, secrets: Iterable[str]) -> str:
 def hide(text: str, secrets: Iterable[str], mark: str = REDACTION) -> str:
     """Replace exactly these values in a text, the longest first."""
     for secret in sorted({each for each in secrets if len(each) >= MIN_SECRET_LENGTH}, key=len, reverse=True):
-        text = text.replace(secret, mark)
+        text = text.replace(secret, secret.without_value(mark) if isinstance(secret, _FlagWithValue) else mark)
     return text
 
 
@@ -97,7 +107,7 @@ def with_parts(secrets: Iterable[str]) -> set[str]:
 
 
 def secrets_in(value: Any) -> set[str]:
-    """Return the secrets in settings: every SecretStr, and all text in fields with repr=False."""
+    """Return the secrets in settings: every SecretStr, and all text in fields with repr=False but flags' names."""
     if isinstance(value, SecretStr):
         return {value.get_secret_value()}
     if isinstance(value, Mapping):
@@ -106,8 +116,43 @@ def secrets_in(value: Any) -> set[str]:
         return set().union(*map(secrets_in, value))
     if not dataclasses.is_dataclass(value):
         return set()
-    fields = [(field.repr, getattr(value, field.name)) for field in dataclasses.fields(value)]
-    return set().union(*(secrets_in(each) if is_shown else _texts(each) for is_shown, each in fields))
+    found: set[str] = set()
+    for field in dataclasses.fields(value):
+        member = getattr(value, field.name)
+        if field.repr:
+            found |= secrets_in(member)
+        elif field.name == "args" and isinstance(member, tuple) and all(isinstance(each, str) for each in member):
+            found |= _in_arguments(member)
+        else:
+            found |= _texts(member)
+    return found
+
+
+def _in_arguments(entries: Iterable[str]) -> set[str]:
+    """Return all that a program's arguments have besides the names of flags: any unknown flag may take a secret.
+
+    A value stays with its flag. Otherwise `--disable=traefik` would hide the word "traefik" in every message.
+    """
+    found: set[str] = set()
+    previous = ""
+    for entry in entries:
+        flag = _FLAG.fullmatch(entry)
+        if flag is None or _expects_secret(previous):
+            found.add(entry)
+        elif flag["value"] is not None:
+            found.add(_FlagWithValue(entry))
+            found.add(_FlagWithValue(f"{flag['name']}={flag['value']}"))  # as the program gets it
+        previous = entry
+    return found
+
+
+def _expects_secret(entry: str) -> bool:
+    """Return True if an entry ends with a flag such as `--token`, whose value may look like a flag itself."""
+    word = entry.rpartition(" ")[2]
+    if not word.startswith("-") or "=" in word:
+        return False
+    is_short = len(word) == 2  # one letter does not tell what the flag takes
+    return is_short or bool(_NAMED.fullmatch(f"{word}=x"))
 
 
 def _texts(value: Any) -> set[str]:

@@ -10,8 +10,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kairos_core.config import parse_config
+from kairos_core.config.sections import K3s
 from kairos_core.crypto.token import format_token, new_token
-from kairos_core.host.redaction import MIN_SECRET_LENGTH, REDACTION, redacted, secrets_in, with_parts
+from kairos_core.host.redaction import MIN_SECRET_LENGTH, REDACTION, hide, redacted, secrets_in, with_parts
 
 TOKEN = new_token(random.Random(7).choice)
 KEY = "-----BEGIN EC PRIVATE KEY-----\nMHcCAQEEIB\nabc=\n-----END EC PRIVATE KEY-----"
@@ -90,3 +91,52 @@ def test_a_database_password_is_hidden_in_its_address_and_alone(password):
 def test_the_value_of_a_flag_and_the_password_of_a_join_token_are_hidden_alone():
     known = with_parts(["--etcd-s3-secret-key=wJalrXUtnFEMI", f"K10{'a' * 64}::server:0123456789"])
     assert redacted("rejected wJalrXUtnFEMI and 0123456789", known) == "rejected *** and ***"
+
+
+def shown_with(arguments: list[str], text: str) -> str:
+    return redacted(text, with_parts(secrets_in(K3s(args=tuple(arguments)))))
+
+
+@pytest.mark.parametrize(
+    ("arguments", "text", "shown"),
+    [
+        (["--debug", "--secrets-encryption"], "needs --secrets-encryption", "needs --secrets-encryption"),
+        (["--disable=traefik"], "--disable=traefik stops traefik", "--disable=*** stops traefik"),
+        (["--disable traefik"], "--disable traefik, --disable=traefik", "--disable ***, --disable=***"),
+        (["--cluster-domain", "shop.example"], "--cluster-domain=shop.example", "--cluster-domain=***"),
+        (["--unknown=42"], "got --unknown=42", "got --unknown=***"),
+        (["--unknown='a b' --more=c"], "got --unknown='a b' --more=c", "got --unknown=***"),
+    ],
+)
+def test_only_the_values_of_arguments_are_hidden(arguments: list[str], text: str, shown: str) -> None:
+    assert shown_with(arguments, text) == shown
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--token=hush-hush"],
+        ["--token hush-hush"],
+        ["--agent-token", "hush-hush"],
+        ["--etcd-s3-access-key=hush-hush"],
+        ["--etcd-s3-secret-key", "hush-hush"],
+        ["--datastore-endpoint=postgres://kine:hush-hush@db/k3s"],
+        ["--unknown", "hush-hush"],
+    ],
+)
+def test_a_secret_among_the_arguments_is_hidden_without_its_flag(arguments: list[str]) -> None:
+    assert shown_with(arguments, "rejected hush-hush") == "rejected ***"
+
+
+@pytest.mark.parametrize(
+    ("flag", "value"),
+    [("--token", "--hush-hush"), ("-t", "--hush=hush"), ("--debug --vpn-auth", "--hush-hush"), ("--new", "-hush-hush")],
+)
+def test_a_value_that_looks_like_a_flag_is_hidden_whole(flag: str, value: str) -> None:
+    assert shown_with([flag, value], f"rejected {value}") == "rejected ***"
+
+
+@given(st.sampled_from("= "), st.text(min_size=1))
+def test_any_value_of_an_unknown_flag_is_hidden(separator: str, value: str) -> None:
+    entry = f"--unknown{separator}{value}"
+    assert hide(entry, secrets_in(K3s(args=(entry,)))) == f"--unknown{separator}***"
