@@ -138,11 +138,6 @@ class Launch:
         return self.service == "k3s"
 
     @property
-    def has_company(self) -> bool:
-        """True if this is a k3s server with embedded etcd or an external datastore, so other servers can join."""
-        return self.has_etcd or (self.is_server and self.has_external_database)
-
-    @property
     def has_external_database(self) -> bool:
         return bool(argument_value(self.effective, "datastore-endpoint") or self._variable("K3S_DATASTORE_ENDPOINT"))
 

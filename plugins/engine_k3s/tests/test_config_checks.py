@@ -28,16 +28,9 @@ def test_common_k3s_settings_produce_no_findings(tmp_path: Path) -> None:
     assert findings(tmp_path, launched("--disable=traefik", "--node-label=a=b")) == {}
 
 
-def test_doctor_warns_that_all_masters_need_the_same_supervisor_metrics_flag(tmp_path: Path) -> None:
-    assert "the same --supervisor-metrics" in findings(tmp_path, launched("--supervisor-metrics"))["k3s flags"]
-
-
-def test_flags_that_must_match_on_all_masters_are_reported(tmp_path: Path) -> None:
-    arguments = ("--cluster-cidr=10.52.0.0/16", "--disable=traefik,servicelb", "--debug", "--agent-token=hidden")
-    found = findings(tmp_path, launched(*arguments))["k3s flags"]
-    assert "the same --cluster-cidr=10.52.0.0/16 --disable=traefik,servicelb --agent-token: " in found
-    assert "hidden" not in found
-    assert findings(tmp_path, launched(*arguments, role=Role.MASTER)) == {}, "a single master cannot differ from others"
+def test_flags_that_further_masters_inherit_produce_no_findings(tmp_path: Path) -> None:
+    arguments = ("--cluster-cidr=10.52.0.0/16", "--disable=servicelb", "--secrets-encryption", "--agent-token=hidden")
+    assert findings(tmp_path, launched(*arguments)) == {}
 
 
 @pytest.mark.parametrize(
