@@ -11,6 +11,7 @@ from typing import Any
 
 from kairos_testing.k3s import version_with_commit
 from kairos_testing.k3s.access import Access, JoinRefusal, Unauthorized, Unreachable
+from kairos_testing.k3s.containerd import write_containerd_config
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity
@@ -61,6 +62,7 @@ def run_agent(options: Options, environment: Mapping[str, str], stop: threading.
     if access is None or access.client is None:
         return
     heartbeat = heartbeat_of(options, places, ())  # the cluster's ranges decide which address is first
+    write_containerd_config(options, places)
     write_flannel_settings(options, places.data)
     check_cgroups(options, places.root)
     serve_registry(heartbeat.ip, access.registry_ports)

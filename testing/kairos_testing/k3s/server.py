@@ -21,6 +21,7 @@ from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
 from kairos_testing.k3s.agent import BEAT, join_token
 from kairos_testing.k3s.api import UNHEALTHY, Api, ErrorAnswer
 from kairos_testing.k3s.authority import is_current, issue, new_authority
+from kairos_testing.k3s.containerd import write_containerd_config
 from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
 from kairos_testing.k3s.deploy import Deployer, write_charts
@@ -411,6 +412,7 @@ class Server:
         if is_node:
             self._beat(is_first=True)
             (self._directory / RESET_FLAG).unlink(missing_ok=True)
+            write_containerd_config(self._options, self._places)
             write_flannel_settings(self._options, self._places.data)
             authority = (self._tls / "server-ca.crt").read_text()
             client = issue_identity(self._store.client_authority(), self._me.name)
