@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from pathlib import Path
 
 import click
@@ -28,13 +28,13 @@ DOWNLOADS = {"k3s": download_k3s, "k0s": download_k0s}
     type=click.Path(exists=True, dir_okay=False, resolve_path=True, path_type=Path),
     help="The image of kube-vip, from `docker save`. The test of the elastic IP needs it.",
 )
-@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[DIRECTORY [OLDER]] [PYTEST OPTIONS]")
+@click.argument("arguments", nargs=-1, type=click.UNPROCESSED, metavar="[DIRECTORY [OLDER [OLDEST]]] [PYTEST OPTIONS]")
 def main(engine: str, kube_vip: Path | None, arguments: tuple[str, ...]) -> None:
     """Test Kairos on a real engine, with one cluster at a time.
 
     DIRECTORY has a release of k3s or k0s with its air-gap images, as `kairos k3s download` writes it. OLDER has the
-    release from which the tests upgrade. Without both, the stable release and the minor version before it are
-    downloaded. The summary lists each test that was not run, and what it lacks.
+    release from which the tests upgrade. With OLDEST, two tests go through all three. Without a directory, the stable
+    release and the minor version before it are downloaded. The summary lists each test that was not run, and why.
     """
     directories = [Path(each).resolve() for each in takewhile(lambda word: not word.startswith("-"), arguments)]
     options = arguments[len(directories) :]
@@ -53,21 +53,24 @@ def main(engine: str, kube_vip: Path | None, arguments: tuple[str, ...]) -> None
 
 def select(engine: str, directories: list[Path]) -> None:
     """Set the variables that the tests read, and check the releases before any test starts. Raises LabError."""
-    if len(directories) > 2:
-        raise click.UsageError("give at most two directories: a release, and an older one")
+    if len(directories) > len(selection.RELEASES):
+        raise click.UsageError("give at most three directories: a release, and two older ones")
     if directories and engine not in DOWNLOADS:
         raise click.UsageError(f"--engine {engine} takes no directory, because the test kit builds its images")
     if not directories and engine in DOWNLOADS:
         click.echo(f"Downloading the stable release of {engine}, and the minor version before it")
         directories = DOWNLOADS[engine]()
     os.environ[selection.ENGINE] = engine
-    os.environ.pop(selection.OLDER_RELEASE, None)
-    os.environ.update(zip((selection.RELEASE, selection.OLDER_RELEASE), map(str, directories), strict=False))
-    newer = selection.selected_distribution()
-    older = selection.older_distribution()
-    if older and version_numbers(older.version) >= version_numbers(newer.version):
-        raise click.UsageError(f"the second directory has {older.version}, which is not older than {newer.version}")
-    click.echo(f"Testing {engine} {newer.version}" + (f", and the upgrade from {older.version}" if older else ""))
+    for name in selection.RELEASES[1:]:
+        os.environ.pop(name, None)
+    os.environ.update(zip(selection.RELEASES, map(str, directories), strict=False))
+    found = (selection.selected_distribution(), selection.older_distribution(), selection.oldest_distribution())
+    versions = [each.version for each in found if each]
+    for newer, older in pairwise(versions):
+        if version_numbers(older) >= version_numbers(newer):
+            raise click.UsageError(f"a later directory has {older}, which is not older than {newer}")
+    upgrade = f", and the upgrade from {' and '.join(versions[1:])}" if versions[1:] else ""
+    click.echo(f"Testing {engine} {versions[0]}{upgrade}")
 
 
 if __name__ == "__main__":

@@ -26,7 +26,7 @@ ARCHIVE = image_archive({}, dict.fromkeys(IMAGES, ()))
 @pytest.fixture(autouse=True)
 def own_environment(tmp_path, monkeypatch):
     """Give the test an empty cache and a busybox, and undo the selection afterwards."""
-    for name in (selection.ENGINE, selection.RELEASE, selection.OLDER_RELEASE, acceptance.KUBE_VIP):
+    for name in (selection.ENGINE, *selection.RELEASES, acceptance.KUBE_VIP):
         monkeypatch.setenv(name, "")
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)

@@ -15,6 +15,9 @@ PASSWORD = "Pw7of4theLab"
 
 START_TIMEOUT = 300.0
 
+CRASHES = "/data/crashes"
+"""The file in which the image of PostgreSQL adds a line at each start that follows no clean shutdown."""
+
 _UID = 4343
 _AS_USER = ("setpriv", f"--reuid={_UID}", f"--regid={_UID}", "--clear-groups", "sh", "-ec")
 
@@ -36,25 +39,33 @@ exec mariadbd "$@" --init-file="$PWD/users.sql" --socket="$PWD/socket" --bind-ad
 """
 
 # A pod that is killed during initdb must not leave half a database.
-_ENTRY_POINT = """
+_ENTRY_POINT = f"""
 if [ ! -d /data/postgresql ]; then
     rm -rf /data/new
     initdb --no-sync --auth=trust /data/new
+    echo 'host all all all trust' >> /data/new/pg_hba.conf
+    touch {CRASHES}
     mv /data/new /data/postgresql
 fi
+if [ -e /data/postgresql/postmaster.pid ]; then date >> {CRASHES}; fi
 exec postgres -D /data/postgresql -k '' -h '*'
 """
+
+
+def postgresql_programs() -> Path:
+    """Return the directory with the programs of the host's PostgreSQL. Raises LabError."""
+    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
+    if initdb is None:
+        raise LabError("PostgreSQL is not installed. Install the package postgresql")
+    return initdb.parent
 
 
 def postgresql_image(name: str) -> bytes:
     """Return an archive with an image of the host's PostgreSQL. Blocks. Raises LabError.
 
-    It runs as the user 999, keeps its data in /data, and needs no password on 127.0.0.1.
+    It runs as the user 999, keeps its data in /data, and needs no password.
     """
-    initdb = max(Path("/usr/lib/postgresql").glob("*/bin/initdb"), default=None)
-    if initdb is None:
-        raise LabError("PostgreSQL is not installed. Install the package postgresql")
-    home = initdb.parents[1]
+    home = postgresql_programs().parent
     files = busybox_files(fetch_busybox())
     for program in (home / "bin" / each for each in ("initdb", "pg_isready", "postgres", "psql")):
         files |= with_libraries(str(program), program) | {f"/bin/{program.name}": str(program)}

@@ -34,6 +34,14 @@ async def kairos(machine: Machine, *words: str) -> str:
     return (await machine.run("kairos", *words, env=KEY, timeout=TIMEOUT)).stdout
 
 
+async def kairos_with_plan(machine: Machine, *words: str) -> str:
+    """Run an operation without its question, and return all that it has printed."""
+    done = await machine.run("kairos", *words, "--yes", env=KEY, check=False, timeout=3 * TIMEOUT)
+    output = f"$ kairos {' '.join(words)}\n{done.stderr}{done.stdout}"
+    assert done.code == 0, output
+    return output
+
+
 def are_ready(seen):
     return all(status["me"]["engine"] == "ready" for status in seen)
 

@@ -1,4 +1,4 @@
-"""The Kubernetes on which tests run, as three environment variables select it. Calls block, and raise LabError."""
+"""The Kubernetes on which tests run, as environment variables select it. Calls block, and raise LabError."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from kairos_testing.lab import LabError
 ENGINE = "KAIROS_TEST_ENGINE"
 RELEASE = "KAIROS_TEST_RELEASE"
 OLDER_RELEASE = "KAIROS_TEST_OLDER_RELEASE"
+OLDEST_RELEASE = "KAIROS_TEST_OLDEST_RELEASE"
+RELEASES = (RELEASE, OLDER_RELEASE, OLDEST_RELEASE)
 
 AnyDistribution = Distribution | K3sRelease | K0sRelease
 
@@ -35,6 +37,12 @@ def older_distribution() -> AnyDistribution | None:
     if _engine() == Distribution.engine:
         return fetch_older_kubernetes()
     directory = os.environ.get(OLDER_RELEASE)
+    return _read(Path(directory)) if directory else None
+
+
+def oldest_distribution() -> AnyDistribution | None:
+    """Return the release before that of `older_distribution`, or None if there is none."""
+    directory = os.environ.get(OLDEST_RELEASE)
     return _read(Path(directory)) if directory else None
 
 
