@@ -204,6 +204,7 @@ async def test_secrets_are_passed_in_private_files_instead_of_arguments(machine:
 async def test_a_data_directory_set_in_config_yaml_is_used(machine: Make) -> None:
     a = machine("a")
     data = a.root / "elsewhere"
+    data.mkdir()
     seen = a.root / str(data).lstrip("/")  # the engine puts its root before all paths, and k3s does not
     seen.parent.mkdir(parents=True)
     seen.symlink_to(data)
