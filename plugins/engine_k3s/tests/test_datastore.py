@@ -166,6 +166,7 @@ async def test_a_linked_directory_keeps_the_data_through_a_conversion_and_a_rest
 async def test_a_k3s_whose_config_file_has_short_keys_is_backed_up_and_restored(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
     data = master.root / "elsewhere"
+    data.mkdir()
     seen = master.root / str(data).lstrip("/")  # the engine puts its root before all paths, and k3s does not
     seen.parent.mkdir(parents=True)
     seen.symlink_to(data)
