@@ -238,7 +238,7 @@ class NodePlan:
     _: KW_ONLY
     pod_ranges: tuple[str, ...] = ()  # for workers; see `EngineStatus`
     lacks_reserve: bool = False  # the cluster keeps no memory back; see `EngineStatus`
-    new_cluster: str = ""  # for a master that comes from another cluster: the ID of this one, until it is ready in it
+    new_cluster: str = ""  # for a master with data of another cluster, or from before a restore: names the new data
 
     def check(self) -> None:
         """Raise EngineError if this Kubernetes configuration is invalid for every engine."""

@@ -45,7 +45,7 @@ class DurableState:
     tokens: ClusterTokens | None = None  # of the cluster in `intent`; None if its token is derived
     origin: str = ""  # the restore that this master's data comes from
     is_demoted: bool = False  # outdated data is here until it has run as a worker
-    is_moving: bool = False  # it is a master that has run another cluster, and has not been ready in this one yet
+    is_moving: bool = False  # it is a master with outdated data or that of another cluster, and is not ready yet
     replaces: str = ""  # the peer id of the machine that this one has taken over from
     name: str = ""  # that machine's name, if it is not this machine's host name
     uptime: Uptime | None = None  # of the cluster in `runs`

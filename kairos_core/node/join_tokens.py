@@ -28,8 +28,9 @@ class JoinTokens:
         if decision is None:
             return cls()
         masters = roles.masters(view, decision)
-        found = {peer: _of_master(vault, decision.cluster_id, peer) for peer in masters}
-        ranked = sorted(masters, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
+        authors = masters - roles.outdated_masters(view, decision)
+        found = {peer: _of_master(vault, decision.cluster_id, peer) for peer in authors}
+        ranked = sorted(authors, key=lambda peer: (peer not in view.alive, peer != decision.init, peer))
         if view.me in masters:
             workers = vault.open(decision.cluster_id, WORKER_TOKEN, ranked)
         else:

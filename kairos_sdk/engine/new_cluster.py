@@ -1,4 +1,4 @@
-"""Makes a master that comes from another cluster set that cluster's data and keys aside exactly once."""
+"""Makes a master set the data and keys of another cluster, or those from before a restore, aside exactly once."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class NewCluster:
         self._file = f"{home.state}/{NEW_CLUSTER}"
 
     def has_former_data(self, plan: NodePlan) -> bool:
-        """Return True if any control plane data on this machine belongs to another cluster than the plan's."""
+        """Return True if any control plane data on this machine is not that of the plan's cluster, or is outdated."""
         return bool(plan.new_cluster) and self._disk.read(self._file) != json.dumps(plan.new_cluster)
 
     def begin(self, plan: NodePlan) -> None:

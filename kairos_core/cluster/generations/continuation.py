@@ -7,7 +7,8 @@ Each restore has a random ID, the *origin* of the data from then on. A master sa
 If that differs from the current origin, its data is *outdated*:
 
 - The first master starts nothing until it has restored the snapshot with the new origin, and has saved that fact.
-- Any other master stops its API server and rejoins as a worker, which moves its data aside.
+- Any other master stops its API server, and moves its data aside. If the restore lists it as a master, it then joins
+  the restored one under its Node, so its pods keep running. Otherwise it rejoins as a worker.
 
 So no master serves an empty or outdated datastore once it knows of the restore.
 """
@@ -16,13 +17,13 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from kairos_core.cluster.actions import Actions, Publication
+from kairos_core.cluster.actions import Actions, Publication, with_durable
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election.paxos import Continuation, Decision
 from kairos_core.cluster.joining.secret_distribution import JOIN_TOKEN, KUBECONFIG, SERVER_TOKEN, WORKER_TOKEN
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.masters import forgotten_masters, roles
-from kairos_core.cluster.view import View
+from kairos_core.cluster.view import Phase, View
 from kairos_core.errors import ControlError
 from kairos_core.ledger import buckets
 from kairos_core.model import PeerId, Role
@@ -44,6 +45,7 @@ AWAITS_RESTORE = (
     "kairos restore DESTINATION"
 )
 FENCED = "the cluster was restored on another master. This one keeps its old data, and joins again as a worker"
+REJOINS = "the cluster is being restored. This master keeps its old data, and joins the restored one when that is ready"
 PAUSED = (
     "the API server is paused for a move or a restore. To continue, run that command again. To cancel it: "
     "kairos cluster move-master --cancel"
@@ -55,9 +57,9 @@ class Change:
     """An administrator's change to a cluster: restore it, add masters, or pause its API. An empty change unpauses."""
 
     restore: tuple[PeerId, str] | None = None
-    """The node that becomes the only master, and the origin of the snapshot that it restores."""
+    """The node that becomes the first master, and the origin of the snapshot that it restores."""
     add: tuple[PeerId, ...] = ()
-    """The nodes that become additional masters."""
+    """The nodes that become additional masters. After a restore, these are the only other ones."""
     pause: bool = False
     trust: PeerId | None = None
     """The master whose list of masters the generation begins with; see `forgotten_masters`."""
@@ -86,6 +88,21 @@ def withdrawn_secrets(view: View, decision: Decision) -> list[Publication]:
     return [Publication(buckets.SECRETS, f"{decision.cluster_id}/{name}/{view.me}", None) for name in names]
 
 
+def rejoin_as_master(base: Actions, view: View, decision: Decision) -> Actions:
+    """Stop an outdated master that remains one. Once a restored master is ready, let it join with new data.
+
+    The phase is "waiting" until then. Any earlier, it might join a master that has not heard of the restore yet.
+    """
+    withdrawn = Publication(buckets.CLUSTERS, f"{decision.cluster_id}/{view.me}", None)
+    base = replace(base, publish=(*base.publish, withdrawn))
+    if not base.local.is_stopped:
+        return replace(base, stop=True, phase=Phase.WAITING, message=REJOINS)
+    ready = (view.nodes[peer] for peer in roles.ready_masters(view, decision) if peer in view.nodes)
+    if not any((each.serves, each.origin) == (decision.cluster_id, decision.origin) for each in ready):
+        return replace(base, phase=Phase.WAITING, message=REJOINS)
+    return with_durable(base, serves=False, is_moving=True, tokens=None, intent=None)
+
+
 def draft(view: View, decision: Decision, change: Change, serial: int) -> Decision:
     """Return the cluster's description with a change, such as a restore, applied.
 
@@ -95,19 +112,19 @@ def draft(view: View, decision: Decision, change: Change, serial: int) -> Decisi
     """
     if change.trust is not None:
         view = forgotten_masters.trusting(view, decision, change.trust)
+    for peer in change.add:
+        _check_can_be_master(view, decision, peer)
+        if view.overrides.get(peer) is Role.WORKER:
+            name = _name(view, peer)
+            raise ControlError(f"the role of {name} is set to worker. First run: kairos role set {name} auto")
     if change.restore is not None:
         first, origin = change.restore
         _check_can_be_master(view, decision, first)
-        # etcd restarts with one member. No position is vacant, so no node can make itself a master.
-        others = list[PeerId]()
-        wanted = None if decision.masters is None else 0
+        others = list(dict.fromkeys(p for p in change.add if p != first))
+        # No position is vacant, so no node can make itself a master.
+        wanted = None if decision.masters is None and not others else len(others)
     else:
         first, *others = _current_masters(view, decision)
-        for peer in change.add:
-            _check_can_be_master(view, decision, peer)
-            if view.overrides.get(peer) is Role.WORKER:
-                name = _name(view, peer)
-                raise ControlError(f"the role of {name} is set to worker. First run: kairos role set {name} auto")
         others = list(dict.fromkeys(p for p in (*others, *change.add) if p != first))
         origin = decision.origin
         # In a new generation, any node could fill a vacant position without a signed order.

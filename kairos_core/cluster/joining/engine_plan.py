@@ -37,9 +37,13 @@ def with_plan(base: Actions, view: View, spec: Spec, decision: Decision, join: J
         revocations=len(view.revoked) if role.is_master else 0,
         pod_ranges=() if role.is_master else _pod_ranges(view, decision),
         lacks_reserve=_lacks_reserve(view, decision),
-        new_cluster=decision.cluster_id if base.local.durable.is_moving else "",
+        new_cluster=_name_of_data(decision) if base.local.durable.is_moving else "",
     )
     return replace(base, plan=plan)
+
+
+def _name_of_data(decision: Decision) -> str:
+    return f"{decision.cluster_id}/{decision.origin}" if decision.origin else decision.cluster_id
 
 
 def _pod_ranges(view: View, decision: Decision) -> tuple[str, ...]:

@@ -20,6 +20,7 @@ def find_join(
     is_last = all((decision.cluster_id, peer) in view.departures for peer in masters)
     if is_last and role is Role.HA and local.durable.served == decision.cluster_id:
         masters = {view.me}  # all other masters leave or have left, and the datastore is on this disk
+    masters -= roles.outdated_masters(view, decision)
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     first = view.nodes.get(decision.init)
     name = first.name if first else "the first master"  # the ledger forgets its name after a day
@@ -76,7 +77,7 @@ def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None
     The choice is kept while that master is up, so that the plan does not change. It is also kept while no other master
     answers, because the others may then remove this node.
     """
-    masters = (roles.masters(view, decision) & view.alive) - {view.me}
+    masters = (roles.masters(view, decision) & view.alive) - {view.me} - roles.outdated_masters(view, decision)
     up = sorted(_url(s) for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters)
     return local.joined if local.joined in up else next(iter(up), local.joined)
 
@@ -84,6 +85,7 @@ def find_rejoin(view: View, decision: Decision, local: LocalState) -> str | None
 def live_servers(view: View, decision: Decision) -> tuple[Address, ...]:
     """Return the live masters' API servers, each at the master's own address. The first master comes first."""
     masters = roles.masters(view, decision) & (view.alive | {view.me})
+    masters -= roles.outdated_masters(view, decision)
     servers = [s for s in view.servers if s.cluster_id == decision.cluster_id and s.peer in masters]
     servers.sort(key=lambda s: (s.peer != decision.init, s.peer))
     return tuple(dict.fromkeys(Address(s.node_ip or s.endpoint, s.port) for s in servers))

@@ -125,7 +125,8 @@ def joining_before(view: View, decision: Decision, me: PeerId) -> list[PeerId]:
     A master waits for the first master, and for the masters that come before it in the list of HA masters.
     """
     ha = ha_masters(view, decision)
-    engines = {peer: report.engine for peer, report in view.reports.items()}
+    outdated = outdated_masters(view, decision)
+    engines = {peer: report.engine for peer, report in view.reports.items() if peer not in outdated}
     is_starting = decision.init in view.alive - {me} and engines.get(decision.init) == EngineState.STARTING
     return [
         *([decision.init] if is_starting else []),
@@ -143,6 +144,12 @@ def masters(view: View, decision: Decision) -> set[PeerId]:
         return {decision.init, *decision.ha}
     last = assigned(view, decision)
     return {decision.init, *last.ha} - last.replaced - view.revoked.keys()
+
+
+def outdated_masters(view: View, decision: Decision) -> set[PeerId]:
+    """Return the HA masters that report data from before the last restore. Their servers and tokens are as old."""
+    listed = (view.nodes[peer] for peer in ha_masters(view, decision) if peer in view.nodes)
+    return {each.peer for each in listed if each.serves == decision.cluster_id and each.origin != decision.origin}
 
 
 def assignment(

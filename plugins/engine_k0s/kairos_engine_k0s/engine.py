@@ -385,7 +385,7 @@ class K0sEngine(Engine):
         return (*files, launch.configuration) if launch.configuration else files
 
     async def _retire_former_controller(self, plan: NodePlan) -> None:
-        """Set the data and keys of another cluster aside. k0s would serve them again."""
+        """Set the data and keys of another cluster, or from before a restore, aside. k0s would serve them again."""
         cluster = NewCluster(self._disk, HOME)
         if not await asyncio.to_thread(cluster.has_former_data, plan):
             return
@@ -396,14 +396,15 @@ class K0sEngine(Engine):
             await self._supervisor.stop(state.service)
             await finish_in_thread(self._retire_controller, launch.data_directory)
             await finish_in_thread(self._disk.retire, f"{launch.data_directory}/db")  # SQLite
-            await leave_former_cluster(self._disk, launch)
+            if plan.join is None:  # otherwise the join token tells whether the pods and their network can stay
+                await leave_former_cluster(self._disk, launch)
         await finish_in_thread(cluster.begin, plan)
 
     def _retire_controller(self, data_directory: str) -> None:
         """Rename a former master's etcd data and keys. They would stop k0s from rejoining as a master."""
         self._disk.remove(TOKENS)
         if retired := self._disk.retire(f"{data_directory}/etcd", OWN):
-            _log.warning("this machine is a worker now; its old etcd data is kept in %s", retired)
+            _log.warning("this machine's old etcd data is kept in %s", retired)
         if is_present(self._disk.path(f"{data_directory}/pki/ca.key")):
             authority = self._disk.read(f"{data_directory}/pki/ca.crt") or ""
             self._disk.retire(f"{data_directory}/pki", OWN)

@@ -51,6 +51,7 @@ from kairos_sdk.engine.data_mounts import require_unmoved
 from kairos_sdk.engine.drain import Kubectl
 from kairos_sdk.engine.foreign import Intent, examine_foreign, refuse_foreign, refuse_running_neighbor
 from kairos_sdk.engine.memory_reserve import MemoryReserve, ReserveSettings
+from kairos_sdk.engine.new_cluster import NewCluster
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import remove_if_empty
 from kairos_sdk.service.arguments import encode_arguments, with_arguments
@@ -103,11 +104,12 @@ class KubeadmEngine(Engine):
         await asyncio.to_thread(refuse_foreign, self._disk.root, Intent("kubeadm"))
         for name in PROGRAMS:
             require(name, self._disk.root)
-        work = self._work
         self._settings = self._settings_for(plan)
         await asyncio.to_thread(data_mounts(self._disk, self._settings).require)
         if plan.role.is_master:
             await asyncio.to_thread(require_unmoved, self._disk, self._settings.etcd_directory, "member")
+        await self._retire_outdated_master(plan, secrets)
+        work = self._work
         if work is None or _identity(work.plan, work.secrets, work.settings) != _identity(
             plan, secrets, self._settings
         ):
@@ -124,6 +126,17 @@ class KubeadmEngine(Engine):
             self._work = work
             self._task = asyncio.create_task(work.run())
         work.wake()
+
+    async def _retire_outdated_master(self, plan: NodePlan, secrets: JoinSecrets) -> None:
+        """Set the data from before a restore aside. Its keys are the cluster's, so nothing else shows its age."""
+        cluster = NewCluster(self._disk, HOME)
+        if plan.join is None or not await asyncio.to_thread(cluster.has_former_data, plan):
+            return
+        if self._bootstrap.record() is not None:
+            await self._stop_work()
+            await self._supervisor.stop(SERVICE)
+            await self._bootstrap.prepare(plan, secrets)
+        await finish_in_thread(cluster.begin, plan)
 
     async def missing_disk(self, plan: NodePlan) -> Finding | None:
         return await data_mounts(self._disk, self._settings_for(plan)).obstacle(self._supervisor)

@@ -143,9 +143,9 @@ class SimulatedKubernetes:
         """
         disk = self._node.disk
         disk.is_api_stopped = False
-        if not plan.role.is_master:
+        if not plan.role.is_master or plan.new_cluster not in ("", disk.datastore):
             disk.datastore = None
-        elif disk.datastore is None or disk.datastore.partition("/")[0] != decision.cluster_id:
+        if plan.role.is_master and (disk.datastore or "").partition("/")[0] != decision.cluster_id:
             is_empty = plan.join is None and decision.continues is not None
             disk.datastore = f"{decision.cluster_id}/empty" if is_empty else datastore_of(decision)
 

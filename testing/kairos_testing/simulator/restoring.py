@@ -39,6 +39,24 @@ def restores(world: World) -> None:
 scenario(restores, weight=3)
 
 
+def restores_of_all_masters(world: World) -> None:
+    """Three masters go back to a backup during partitions and crashes. All remain masters, and keep their Nodes."""
+    nodes = _form(world, 2)
+    masters = _serving(world)
+    for _ in range(world.random.randint(1, 2)):
+        target, *others = world.random.sample(masters, len(masters))
+        origin = world.random.randbytes(4).hex()
+        order_change(world, target, Change(restore=(target.peer, origin), add=tuple(each.peer for each in others)))
+        for _ in range(world.random.randint(0, 3)):
+            _disturb(world, nodes)
+        _recover(world, nodes)
+        if lost := [node.name for node in masters if node not in _serving(world)]:
+            raise Violation(f"{', '.join(lost)} did not remain masters")
+
+
+scenario(restores_of_all_masters, weight=2)
+
+
 def moves_and_growth(world: World) -> None:
     """The only master moves to another machine. The cluster then gains masters, and must survive losing one.
 
