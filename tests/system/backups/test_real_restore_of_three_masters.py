@@ -9,7 +9,8 @@ import pytest
 from kairos_testing.agents import until
 from kairos_testing.kubernetes import Kubectl
 from kairos_testing.kubernetes.kubectl import eventually
-from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos
+from tests.system.client.client import Client
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos, kairos_with_plan
 from tests.system.vpn.test_wireguard_guests import join
 
 pytestmark = [
@@ -46,14 +47,12 @@ async def namespaces(kubectl, when):
 async def test_a_restore_ends_with_three_masters_and_a_colleague_needs_none_in_particular(forks):
     async with cluster_of(forks, 3, masters=3) as cluster:
         colleague = await add_colleague(cluster)
+        client = await Client.of(cluster)
         backup = json.loads(await kairos(cluster.laptop, "backup", "create", "--json"))["id"]
         await cluster.kubectl.run("create", "namespace", "mistake")
         assert "mistake" in await namespaces(colleague, "before the restore")
 
-        began = time.monotonic()
-        done = await cluster.laptop.run("kairos", "restore", backup, "--yes", env=KEY, check=False, timeout=3 * TIMEOUT)
-        print(done.stderr, done.stdout, f"the restore took {time.monotonic() - began:.0f} s", sep="\n")
-        assert done.code == 0
+        await client.during(lambda: kairos_with_plan(cluster.laptop, "restore", backup))
         roles = [(await each.status())["me"]["role"] for each in cluster.masters]
         assert all(each.startswith("master") for each in roles), roles
         assert "mistake" not in await namespaces(colleague, "after the restore")

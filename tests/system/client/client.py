@@ -29,7 +29,7 @@ def now():
 
 @dataclass
 class Client:
-    """`computer` requests the pages. A test updates `nodes` when machines come and go."""
+    """`computer` requests the pages. A test updates `nodes` when machines come and go; the last has the database."""
 
     computer: Machine
     nodes: list[Machine]
@@ -43,7 +43,8 @@ class Client:
             await add_image(distribution, node)
         async with pods_on_failure(kubectl):
             await provide_ingress(distribution, kubectl)
-            await eventually(lambda: kubectl.apply(*objects.web_server(), *objects.database()), TIMEOUT)
+            applications = (*objects.web_server(), *objects.database(nodes[-1].name))
+            await eventually(lambda: kubectl.apply(*applications), TIMEOUT)
             self = cls(computer, list(nodes), (await kubectl.get("service", "sales"))["spec"]["clusterIP"])
             await self._query("CREATE TABLE IF NOT EXISTS sales (id text PRIMARY KEY)")
             await kubectl.apply(objects.requesting_pods(self.database))
@@ -133,7 +134,7 @@ class Client:
             "--username=postgres",
             f"--command={statement}",
         )
-        return (await eventually(lambda: self.nodes[0].run(*psql, env={"PGCONNECT_TIMEOUT": "5"}), TIMEOUT)).stdout
+        return (await eventually(lambda: self.nodes[-1].run(*psql, env={"PGCONNECT_TIMEOUT": "5"}), TIMEOUT)).stdout
 
 
 async def add_image(distribution, machine):

@@ -56,7 +56,7 @@ def web_server():
     ]
 
 
-def database():
+def database(node):
     """Return one PostgreSQL with a local volume, which cannot move to another node."""
     name = "sales"
     container = {
@@ -70,6 +70,7 @@ def database():
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
     }
     pod = {
+        "nodeSelector": {"kubernetes.io/hostname": node},
         "securityContext": {"runAsUser": 999, "runAsGroup": 999},
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": name}}],
     }

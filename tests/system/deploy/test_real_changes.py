@@ -8,10 +8,11 @@ from functools import partial
 import pytest
 import yaml
 
-from kairos_testing.kubernetes.kubectl import eventually
+from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from kairos_testing.ssh_site import TIMEOUT
+from tests.system.client.client import Client
 from tests.system.deploy.effects_of_changes import check_late_encryption, check_new_backend
 from tests.system.deploy.oidc_provider import ISSUER, OidcProvider
 from tests.system.deploy.test_real_databases import kubectl, until_nodes
@@ -67,14 +68,16 @@ def authentication(provider):
     )
 
 
-async def step(site, command, code=0):
-    """Run a command on the laptop, and print its output and how long it took."""
-    began = time.monotonic()
-    done = await site.sh(command, check=False)
-    text = done.stdout + done.stderr
-    print(f"$ {command}   [exit {done.code} after {time.monotonic() - began:.0f} s]\n{text}", flush=True)
-    assert done.code == code, text
-    return text
+async def operate(site, client, command, code=0):
+    """Run a command on the laptop while the client uses the cluster, and return its output."""
+
+    async def run():
+        done = await site.sh(command, check=False)
+        output = f"$ {command}\n{done.stderr}{done.stdout}"
+        assert done.code == code, output
+        return output
+
+    return await client.during(run)
 
 
 async def check_files_work(site, masters, token):
@@ -98,7 +101,7 @@ async def started_at(machine):
     return (await machine.run("systemctl", "show", "--value", "--property=ExecMainStartTimestamp", "k3s")).stdout
 
 
-async def replace_master(site, old, new):
+async def replace_master(site, client, old, new):
     async def is_offline():
         machines = json.loads((await site.sh("kairos status --json", check=False)).stdout or "{}").get("machines", ())
         if not any(each["name"] == old.name and not each["alive"] for each in machines):
@@ -111,9 +114,10 @@ async def replace_master(site, old, new):
             await asyncio.sleep(2)
 
     await old.power_off()
+    client.nodes.remove(old)
     await eventually(is_offline, 120)
     await eventually(stays_possible, 180)
-    await step(site, f"kairos node replace {old.name} --with {new.name} --yes")
+    await operate(site, client, f"kairos node replace {old.name} --with {new.name} --yes")
 
     async def has_three_masters():
         listed = await kubectl(site, "get nodes --no-headers")
@@ -123,11 +127,11 @@ async def replace_master(site, old, new):
     await eventually(has_three_masters, TIMEOUT)
 
 
-async def apply_a_wrong_file(site, masters):
+async def apply_a_wrong_file(site, client, masters):
     before = [await started_at(each) for each in masters]
     site.file("audit.yaml").write_text(RULES.replace("Metadata", "Everything"))
 
-    text = await step(site, "kairos apply change.yaml --role master --yes", code=1)
+    text = await operate(site, client, "kairos apply change.yaml --role master --yes", code=1)
 
     assert "halted" in text
     restarted = [each.name for each, start in zip(masters, before, strict=True) if await started_at(each) != start]
@@ -136,10 +140,10 @@ async def apply_a_wrong_file(site, masters):
     site.file("audit.yaml").write_text(RULES)
 
 
-async def apply_another_flag(site, change, flag):
+async def apply_another_flag(site, client, change, flag):
     change["k3s"]["args"].append(flag)
     site.file("change.yaml").write_text(yaml.safe_dump(change))
-    return await step(site, "kairos apply change.yaml --role master --yes")
+    return await operate(site, client, "kairos apply change.yaml --role master --yes")
 
 
 async def test_files_outlive_growth_a_replaced_master_and_a_wrong_file(site):
@@ -158,27 +162,29 @@ async def test_files_outlive_growth_a_replaced_master_and_a_wrong_file(site):
         site.file(f"{name}.yaml").write_text(text)
 
     async with diagnosis_on_failure(site):
-        await step(site, "kairos deploy --masters 1 pi-1 pi-2 pi-3 pi-4")
+        await site.sh("kairos deploy --masters 1 pi-1 pi-2 pi-3 pi-4")
         for machine in site.machines:
             await machine.run("systemctl", "disable", "--now", "sshd")
         [first], workers = await until_nodes(site, masters=1, workers=3)
+        on_master = Kubectl(first, distribution.admin_kubeconfig)
+        client = await Client.start(distribution, on_master, site.laptop, [first, *workers])
         await site.sh(f"kubectl config set-credentials alice --token={token}")
 
-        await step(site, "kairos apply change.yaml --role master --yes")
+        await operate(site, client, "kairos apply change.yaml --role master --yes")
         await check_files_work(site, [first], token)
         assert not any(each.path(LOGINS).exists() for each in workers)
 
-        await step(site, f"kairos cluster grow --masters 3 {workers[0].name} {workers[1].name} --yes")
+        await operate(site, client, f"kairos cluster grow --masters 3 {workers[0].name} {workers[1].name} --yes")
         masters, [spare] = await until_nodes(site, masters=3, workers=1)
         await check_files_work(site, masters, token)
 
-        await replace_master(site, first, spare)
+        await replace_master(site, client, first, spare)
         masters = workers
         await check_files_work(site, masters, token)
 
-        await apply_a_wrong_file(site, masters)
+        await apply_a_wrong_file(site, client, masters)
         await check_files_work(site, masters, token)
 
-        add_flag = partial(apply_another_flag, site, yaml.safe_load(CHANGE))
+        add_flag = partial(apply_another_flag, site, client, yaml.safe_load(CHANGE))
         await check_late_encryption(add_flag, masters)
         await check_new_backend(add_flag, masters)

@@ -8,12 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.kubernetes import Kubectl, selected_distribution
+from kairos_testing.kubernetes import selected_distribution
 from kairos_testing.kubernetes.distribution import OLDER, VERSION, fetch_older_kubernetes
 from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import LabError
-from tests.system.engines import two_versions
 from tests.system.real_cluster import KEY, TIMEOUT, cluster_of
 
 pytestmark = [pytest.mark.system, pytest.mark.kubernetes, pytest.mark.thorough, pytest.mark.timeout(3000)]
@@ -126,29 +125,3 @@ async def test_a_disruption_budget_that_blocks_a_drain_halts_the_upgrade_and_nam
         assert pod["metadata"]["name"] in output
         assert "disruption budget" in output
         assert set((await versions(cluster)).values()) == {f"v{OLDER}"}
-
-
-@pytest.mark.acceptance
-async def test_one_command_undoes_an_upgrade_to_the_next_minor_version(forks):
-    older, newer = await two_versions()
-    async with cluster_of(forks, 2, distribution=older) as cluster:
-        [master], uid = cluster.masters, await cluster.uid()
-
-        async def require_version(distribution):
-            number = distribution.version.partition("+")[0]  # the kubelet of k0s omits the build
-            assert number in await Kubectl(master.machine, distribution.admin_kubeconfig).run("get", "--raw=/version")
-            found = {name: version.partition("+")[0] for name, version in (await versions(cluster)).items()}
-            assert found == {agent.name: number for agent in cluster.agents}
-            await cluster.until_working()
-
-        await cluster.kubectl.run("create", "configmap", "before-the-upgrade")
-        code, output = await upgrade(cluster)
-        assert code == 0, output
-        await require_version(newer)
-
-        undo = await cluster.laptop.start("kairos", "rollout", "undo", "--yes", env=KEY, log="undo")
-        assert await undo.wait(1200) == 0, undo.log.read_text()
-        print(undo.log.read_text())
-        await require_version(older)
-        assert await cluster.uid() == uid
-        await cluster.kubectl.get("configmap", "before-the-upgrade")

@@ -10,6 +10,7 @@ from kairos_testing.kubernetes import Kubectl, Workload
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab
 from kairos_testing.sites import Laptop, minimal_config
+from tests.system.client.client import Client
 from tests.system.engines import two_versions
 from tests.system.real_cluster import TIMEOUT, are_ready, logs_on_failure, pods_on_failure
 
@@ -42,6 +43,12 @@ async def add_key(laptop, master, distribution, token):
     await laptop.run("kairos", "cluster", "confirm", master.name)
 
 
+async def upgrade(laptop, newer):
+    words = ("upgrade", "kubernetes", newer.version, "--from", str(newer.directory), "--yes")
+    done = await laptop.run("kairos", *words, timeout=2 * TIMEOUT)
+    return done.stderr + done.stdout
+
+
 async def kubernetes_processes(machine):
     """Return the ids of the API server's process and the kubelet's, which are one with k3s."""
     return (await machine.run("pgrep", "--full", r"^\S*(k3s[ -]server|kube-apiserver|kubelet)\b")).stdout.split()
@@ -70,8 +77,8 @@ async def test_a_cluster_with_only_a_token_gets_an_operator_key_a_backup_and_an_
             assert without_key not in (await laptop.run("kairos", "backup", "list")).stdout  # any member could open it
             assert await kubernetes_processes(master.machine) == processes
 
-            source = ("--from", str(newer.directory))
-            await laptop.run("kairos", "upgrade", "kubernetes", newer.version, *source, "--yes", timeout=2 * TIMEOUT)
+            client = await Client.start(older, workload.kubectl, laptop.machine, [master.machine])
+            await client.during(lambda: upgrade(laptop, newer))
             await workload.until_answering([master.name], TIMEOUT)
             number = newer.version.partition("+")[0]  # k0s' programs omit the build
             assert number in (await laptop.run("kubectl", "get", "--raw=/version")).stdout  # with the first kubeconfig
