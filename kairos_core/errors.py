@@ -67,6 +67,10 @@ class ApiServerUnavailableError(EngineError):
     """The Kubernetes API server is unreachable or temporarily failing, so the same request may succeed later."""
 
 
+class WriteConflictError(EngineError):
+    """Another client has written a Kubernetes object since it was read. Read it again, and repeat the change."""
+
+
 class ExternalDatastoreError(EngineError):
     """The cluster's data is in an external database, whose objects Kairos neither backs up nor restores."""
 

@@ -16,7 +16,7 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from kairos_core.errors import ApiServerUnavailableError, EngineError
+from kairos_core.errors import ApiServerUnavailableError, EngineError, WriteConflictError
 from kairos_core.kubernetes.api_requests import NAMES, AnswerTooLargeError, request_server, silence
 from kairos_core.kubernetes.credentials import Credentials, parse_kubeconfig
 
@@ -168,10 +168,15 @@ class ClusterObjects:
         answer = _parse(text)
         if answer is None or status >= HTTPStatus.MULTIPLE_CHOICES:
             why = str((answer or {}).get("message", "the response is not a JSON object"))[:MAX_REFUSAL]
-            is_temporary = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
-            failure = ApiServerUnavailableError if is_temporary else EngineError
-            raise failure(f"the API server answers {method} {path} with status {status}: {why}")
+            raise _error_of(status)(f"the API server answers {method} {path} with status {status}: {why}")
         return answer
+
+
+def _error_of(status: int) -> type[EngineError]:
+    if status == HTTPStatus.CONFLICT:
+        return WriteConflictError
+    is_temporary = status >= HTTPStatus.INTERNAL_SERVER_ERROR or status == HTTPStatus.TOO_MANY_REQUESTS
+    return ApiServerUnavailableError if is_temporary else EngineError
 
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ClusterObjects, EngineError
+from kairos_core.errors import WriteConflictError
 from kairos_names.block import block_of, with_block
 from kairos_names.server_block import Forwarding
 from kairos_names.zone import DOMAIN
@@ -32,6 +33,10 @@ if TYPE_CHECKING:
     from kairos_sdk.kubernetes.client import Object
 
 OWNER = "kairos-names"
+
+MAX_CONFLICTS = 5
+"""Writes that are repeated at once because another client was faster. All masters write the block at the same time."""
+
 _NAMESPACE = "kube-system"
 _MAIN = "coredns"
 _CUSTOM = "coredns-custom"
@@ -101,6 +106,16 @@ async def configure(
 
     With `forwarding`, the present block stays if it still works.
     """
+    reverts = reverts or Reverts()
+    for _ in range(MAX_CONFLICTS):
+        with suppress(WriteConflictError):
+            return await _write_block(cluster, block, config_map, forwarding, reverts)
+    return await _write_block(cluster, block, config_map, forwarding, reverts)
+
+
+async def _write_block(
+    cluster: ClusterObjects, block: Sequence[str], config_map: str, forwarding: Forwarding | None, reverts: Reverts
+) -> None:
     main, custom = [await cluster.get("ConfigMap", _NAMESPACE, name) for name in (config_map, _CUSTOM)]
     corefile = _files(main).get("Corefile", "")
     files = _files(custom)
@@ -115,7 +130,6 @@ async def configure(
     present = files[_KEY].splitlines() if is_imported else block_of(corefile)
     if block and forwarding and forwarding.keeps(present):
         block = present
-    reverts = reverts or Reverts()
     try:
         if custom is not None and _KEY in files and not (is_imported and block):
             await _remove_key(cluster, custom)

@@ -27,6 +27,7 @@ from kairos_core import (
     interface_addresses,
     netlink,
 )
+from kairos_core.errors import ApiServerUnavailableError, WriteConflictError
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_names.applications import application_records
 from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
@@ -190,6 +191,8 @@ class Publisher:
         severity = Severity.NOTE
         if isinstance(error, ReadOnlyHostsError):
             remedy = error.remedy
+        elif isinstance(error, ApiServerUnavailableError | WriteConflictError):
+            remedy = "wait: the agent tries again"
         elif isinstance(error, ManagedCorefileError):
             remedy = manual_remedy(self._servers, self._forwarding.anycast)
             if self._coredns.has_lost_block:

@@ -9,11 +9,12 @@ from pathlib import Path
 
 import pytest
 from kairos_names.block import with_block
-from kairos_names.coredns import OWNER, CoreDns, ManagedCorefileError, configure
+from kairos_names.coredns import MAX_CONFLICTS, OWNER, CoreDns, ManagedCorefileError, configure
 from kairos_names.server_block import manual_remedy, server_block
 from kairos_names.zone import make_zone
 
 from kairos_core import Address, ClusterObjects, EngineError
+from kairos_core.errors import WriteConflictError
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -88,6 +89,32 @@ async def test_coredns_is_read_only_after_a_change_and_then_repaired(
                 await has_read(address)
             while await has_read(address):
                 pass
+
+
+class Overtaken(ClusterObjects):
+    """A master before whose first writes another client changes the ConfigMap."""
+
+    conflicts = 0
+
+    async def amend(self, present, fields):
+        if self.conflicts:
+            self.conflicts -= 1
+            await super().amend(present, {"data": {"NodeHosts": f"node-{self.conflicts}"}})
+        await super().amend(present, fields)
+
+
+async def test_a_write_that_conflicts_with_another_is_repeated_at_once_but_not_for_ever(kubeconfig: str) -> None:
+    metadata = {"namespace": "kube-system", "name": "coredns"}
+    original = {"kind": "ConfigMap", "metadata": metadata, "data": {"Corefile": PLAIN}}
+    await ClusterObjects(kubeconfig, "k0s").apply(original)
+    ours = Overtaken(kubeconfig, OWNER)
+    ours.conflicts = MAX_CONFLICTS
+    await configure(ours, block("10.1.0.5"))
+    assert (await files(ours))["coredns"] == {"Corefile": with_block(PLAIN, block("10.1.0.5")), "NodeHosts": "node-0"}
+
+    ours.conflicts = MAX_CONFLICTS + 1
+    with pytest.raises(WriteConflictError):
+        await configure(ours, block("10.1.0.6"))
 
 
 async def test_configuring_coredns_fails_if_the_cluster_has_no_coredns(kubeconfig: str) -> None:
