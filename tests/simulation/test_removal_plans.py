@@ -7,6 +7,7 @@ import shlex
 from ipaddress import ip_address
 
 import pytest
+import yaml
 
 from kairos_testing.agents import CONFIG, Agent, Network
 from kairos_testing.fleets import KEY_FILE
@@ -167,3 +168,19 @@ async def replace_the_only_master_after_a_restore(lab):
 
 def test_the_plan_says_how_a_successor_that_is_the_only_master_gets_the_settings():
     run(replace_the_only_master_after_a_restore)
+
+
+async def remove_one_of_two_seeds(lab):
+    cluster = await Cluster.form(lab, has_key=False)
+    second = f"{ip_address(cluster.first.machine.ipv4) + 1}:7373"
+    document = yaml.safe_load(cluster.config)
+    document["p2p"]["peers"].append(second)
+    cluster.config = f"#cloud-config\n{yaml.safe_dump(document)}"
+    worker = await cluster.add("worker")
+    assert second == f"{worker.machine.ipv4}:7373"
+    await cluster.add("other")
+    assert "p2p.peers" not in await cluster.kairos("node remove worker --dry-run")
+
+
+def test_a_plan_is_silent_about_a_list_of_peers_that_still_has_another_machine():
+    run(remove_one_of_two_seeds)

@@ -25,7 +25,7 @@ MAX_NAMED = 10
 
 
 def describe_seeds(client: ApiClient, loss: Loss) -> Iterator[str]:
-    """Yield the plan's lines about the files whose `p2p.peers` names the machine. Raises KairosError.
+    """Yield the plan's lines about the files whose `p2p.peers` names no other machine than this. Raises KairosError.
 
     Members remember each other, so the loss of the last address shows only on a new machine or laptop.
     """
@@ -34,14 +34,14 @@ def describe_seeds(client: ApiClient, loss: Loss) -> Iterator[str]:
         return
     hosts = MachineHosts(client)
     lost = {seed for seeds in files.values() for seed in seeds if hosts.goes_with(seed.host, loss)}
-    if not (affected := [place for place, seeds in files.items() if lost.intersection(seeds)]):
+    named = {place: seeds for place, seeds in files.items() if lost.intersection(seeds)}
+    working = {seed for seeds in named.values() for seed in seeds if hosts.machines_at(seed.host) - {loss.peer}}
+    if not (affected := [place for place, seeds in named.items() if working.isdisjoint(seeds)]):
         return
-    addresses = _some(sorted(map(str, lost)))
+    addresses = _some(sorted({str(seed) for place in affected for seed in lost.intersection(files[place])}))
     verb = "names" if hosts.knows_addresses(loss.peer) else "may name"
     yield f"p2p.peers {verb} it as {addresses} in {_some(affected)}."
-    working = {seed for place in affected for seed in files[place] if hosts.machines_at(seed.host) - {loss.peer}}
-    if any(working.isdisjoint(files[place]) for place in affected):
-        yield "That list has no other machine. Without mDNS or the DHT, a new machine or laptop finds none."
+    yield "That list has no other machine. Without mDNS or the DHT, a new machine or laptop finds none."
     staying = (each for each in client.status()["machines"] if each["kind"] == "node" and each["peer"] != loss.peer)
     direct = (each["underlay"] for each in staying if each["alive"] and each["path"] == "direct")
     example = next((f", such as {address}" for address in direct if address), "")
