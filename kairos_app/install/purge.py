@@ -102,16 +102,24 @@ def purge(state: Path, run: Path, logs: tuple[Path, ...] = ()) -> list[str]:
         raise ServiceError(
             f"cannot delete all files of the agent: {explain_failure(error)}. Then run this command again"
         ) from None
-    done = [f"removed {path}" for path in files]
-    done += [f"removed {directory}" for directory in remove_shared_directories(state)]
+    deleted = [*files, *remove_shared_directories(state)]
+    done = [f"removed {log}" for log in logs if log in files]
     for directory in (state, run):
-        if directory.is_dir() and not directory.is_mount():
-            with contextlib.suppress(OSError):  # it contains other files, such as a bridge's socket
-                directory.rmdir()
-                done.append(f"removed {directory}")
+        if _remove_if_empty(directory):
+            done.append(f"removed {directory}")
+        elif any(path.is_relative_to(directory) for path in deleted):
+            done.append(f"removed the agent's files in {directory}")
     if state.is_dir() and any(state.iterdir()):
         done.append(f"kept {state}: it contains files that Kairos did not create")
     return done
+
+
+def _remove_if_empty(directory: Path) -> bool:
+    try:
+        directory.rmdir()
+    except OSError:  # it is missing, is a mount point, or contains other files, such as a bridge's socket
+        return False
+    return True
 
 
 def _state_files(state: Path) -> list[Path]:

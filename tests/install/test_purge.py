@@ -34,7 +34,7 @@ def state(tmp_path: Path) -> Path:
     return directory
 
 
-def test_purge_deletes_and_lists_all_files_of_the_agent(state: Path, tmp_path: Path) -> None:
+def test_purge_deletes_all_files_of_the_agent_and_names_their_directories(state: Path, tmp_path: Path) -> None:
     run = tmp_path / "run"
     run.mkdir()
     (run / "api.sock").touch()
@@ -42,9 +42,15 @@ def test_purge_deletes_and_lists_all_files_of_the_agent(state: Path, tmp_path: P
     log.touch()
     done = purge(state, run, (log,))
     assert [each for each in (state, run, log) if each.exists()] == []
-    assert f"removed {state / 'identity'}" in done
-    assert f"removed {state}" in done
+    assert done == [f"removed {log}", f"removed {state}", f"removed {run}"]
     assert purge(state, run, (log,)) == []
+
+
+def test_purge_says_once_what_it_has_deleted_in_a_directory_that_stays(state: Path, tmp_path: Path) -> None:
+    (state / "notes.txt").touch()
+    kept = f"kept {state}: it contains files that Kairos did not create"
+    assert purge(state, tmp_path / "run") == [f"removed the agent's files in {state}", kept]
+    assert purge(state, tmp_path / "run") == [kept]
 
 
 def test_purge_keeps_files_whose_names_only_resemble_agent_files(state: Path, tmp_path: Path) -> None:
