@@ -1,6 +1,6 @@
 """Summarizes the network's state in one finding, which `kairos status` and `kairos doctor` show first. No I/O.
 
-A missing master has the highest priority, and then unresponsive machines. A machine that reaches no other is probably
+A missing master has the highest priority, and then unresponsive machines. A machine that reaches no other may be
 disconnected itself, so its summary blames no other machine and gives no advice that would create a second cluster.
 """
 
@@ -23,7 +23,7 @@ NETWORK = "network"
 """The `check` name of the summary."""
 
 CABLE = "cable"
-"""The `check` name of the summary while this machine itself is disconnected."""
+"""The `check` name of the summary while this machine reaches no other."""
 
 REVOCATION = "revocation"
 """The `check` name for a revoked node that is not removed yet. It is shown even if machines are unresponsive."""
@@ -37,6 +37,7 @@ OUTAGES = "outages"
 _NO_MASTER = ", so the cluster has no master: running pods continue, but no new ones can start"
 
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
+LOOK_AT_POWER = "check the power and network of the machines, and the cable or Wi-Fi of this one"
 WATCH = Command("kairos status --watch")
 _WAIT_FOR_RESTART = "wait a few minutes. If there is still no answer, "
 
@@ -145,6 +146,10 @@ def _problems_of_cluster(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def _cut_off(it: Situation) -> Finding:
+    """Blame this machine only if its link is down. Otherwise the others may as well have lost their power."""
+    if it.is_linked:
+        message = "no other machine answers" if it.view.me in it.nodes else "no machine answers"
+        return Finding(CABLE, Severity.WRONG, message, LOOK_AT_POWER, code="cut-off")
     others = it.nodes - {it.view.me}
     if len(others) > 1:
         silence = f"none of the {len(others)} others answers"

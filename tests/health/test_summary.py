@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from kairos_app.health.summary import LOOK_AT_CABLE, judge, judge_from_bridge, left_out, machine_states
+from kairos_app.health.summary import LOOK_AT_CABLE, LOOK_AT_POWER, judge, judge_from_bridge, left_out, machine_states
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.situation import Situation
@@ -52,8 +52,14 @@ def test_the_summary_suggests_checking_shared_infrastructure_if_many_machines_ar
     assert "power, a switch" in finding.remedy
 
 
-def test_a_machine_that_reaches_no_peer_reports_itself_as_cut_off() -> None:
-    finding = seen(B)
+@pytest.mark.parametrize(("me", "message"), [(B, "no other machine answers"), (LAPTOP, "no machine answers")])
+def test_a_machine_with_a_link_does_not_call_itself_cut_off_after_a_power_cut(me: PeerId, message: str) -> None:
+    finding = judge(replace(HEALTHY, view=replace(VIEW, me=me, alive=frozenset((me,)))), ())
+    assert (finding.code, finding.message, finding.remedy) == ("cut-off", message, LOOK_AT_POWER)
+
+
+def test_a_machine_without_a_link_reports_itself_as_cut_off() -> None:
+    finding = judge(replace(HEALTHY, view=replace(VIEW, alive=frozenset((B,))), is_linked=False), ())
     assert (finding.check, finding.remedy) == ("cable", LOOK_AT_CABLE)
     assert finding.message == "this machine is cut off from the network: none of the 4 others answers"
     assert seen(B, LAPTOP).check == "network", "it still reaches a bridge"

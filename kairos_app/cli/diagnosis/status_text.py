@@ -172,7 +172,7 @@ def _message(machine: MachineDocument, status: StatusDocument) -> str:
     state, _, message = machine_words(machine)
     if not machine["alive"]:
         return message or (f"last message: {machine['message']}" if machine["message"] else "")
-    return "cut off: local workloads keep running" if state == "unknown" and _is_cut_off(status) else message
+    return "no contact: local workloads keep running" if state == "unknown" and _is_cut_off(status) else message
 
 
 def _is_cut_off(status: StatusDocument) -> bool:
@@ -260,7 +260,7 @@ def _phase(status: StatusDocument) -> str:
     phase = status["phase"]
     message = status["me"]["message"]
     if phase == "ready" and _is_cut_off(status):
-        return "cut off: local workloads keep running"
+        return "no contact: local workloads keep running"
     return f"{phase}: {message}" if message else str(phase)
 
 
