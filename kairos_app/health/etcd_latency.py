@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from kairos_app.health.missing_masters import advise_more_masters, workers_of
 from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.masters import master_departure, roles
-from kairos_core.cluster.view import Report, View
+from kairos_core.cluster.view import View
 from kairos_core.health.situation import Situation
 from kairos_core.model import Command, Finding, PeerId, Remedy, Role, Severity
 
@@ -50,14 +51,10 @@ def examine_etcd_size(it: Situation) -> Iterator[Finding]:
 
 
 def _one_or_three(it: Situation, decision: Decision) -> Remedy:
-    view = it.view
-    additional = (peer for peer in it.masters if not master_departure.is_first_master(view, decision, peer))
+    """Return how to get a third master, and without a machine for that also how to go down to one."""
+    more = advise_more_masters(it, 3)
+    if workers_of(it.view):
+        return more
+    additional = (peer for peer in it.masters if not master_departure.is_first_master(it.view, decision, peer))
     demote = Command(f"kairos role set {min(map(it.unique_name_of, additional))} {Role.WORKER}")
-    where = "With the operator key" if view.mandate else "On a master"
-    down = Remedy(f"one master is safer than two, and three are safest. {where}, go down to one: `", demote, "`. ")
-    workers = [peer for peer in view.candidates() if view.reports.get(peer, Report()).role == Role.WORKER]
-    if not workers:
-        promote = Command(f"kairos role set NODE {Role.HA}")
-        return Remedy(down, "Or add a machine; if it joins as a worker, promote it: ", promote)
-    promote = Command(f"kairos role set {min(map(it.name_of, workers))} {Role.HA}")
-    return Remedy(down, "Or add a third master: ", promote)
+    return Remedy(more, ". Until then, one master is safer than two: ", demote)

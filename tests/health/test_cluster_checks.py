@@ -75,6 +75,22 @@ def test_doctor_reports_an_error_if_the_first_masters_disk_was_replaced() -> Non
     assert (finding.verdict, "disk of a" in finding.message) == (Severity.WRONG, True)
 
 
+@pytest.mark.parametrize(
+    ("present", "wanted", "advice"),
+    [
+        ((), 2, {"too-few-masters": "kairos cluster grow --masters 3"}),
+        ((B,), 2, {}),  # the note about two members of etcd has the same advice
+        ((B, C), 4, {"too-few-masters": "add 2 machines, and then run: kairos cluster grow --masters 5"}),
+    ],
+)
+def test_missing_masters_get_one_note(present: tuple[PeerId, ...], wanted: int, advice: dict[str, str]) -> None:
+    decision = replace(DECISION, ha=present, masters=wanted)
+    reports = {peer: Report(role="worker") for peer in (B, C) if peer not in present}
+    view = replace(VIEW, claims={}, reports=reports, mandate=OrderedState())
+    found = examine(replace(HEALTHY, view=view, actions=replace(HEALTHY.actions, decision=decision)))
+    assert {each.code: each.remedy for each in found if each.verdict is not Severity.OK} == advice
+
+
 def test_an_unresponsive_additional_master_is_reported_by_name() -> None:
     ha = replace(DECISION, ha=(C,), masters=1)
     it = replace(HEALTHY, view=replace(VIEW, alive=frozenset((A, B))), actions=replace(HEALTHY.actions, decision=ha))

@@ -9,7 +9,7 @@ from kairos_core.cluster.election.paxos import Continuation, Decision
 from kairos_core.cluster.view import NodeEntry, Report, View
 from kairos_core.health.master_reports import DeletedNodes, MasterReport, examine_cordons
 from kairos_core.health.situation import Situation
-from kairos_core.model import PeerId, Severity
+from kairos_core.model import PeerId, Role, Severity
 
 A, B, C = (PeerId(bytes([number]) * 32) for number in range(1, 4))
 NODES = {peer: NodeEntry(peer, name, node=name) for peer, name in ((A, "a"), (B, "b"), (C, "C"))}
@@ -118,7 +118,21 @@ def test_two_etcd_members_raise_a_warning_but_one_or_three_do_not() -> None:
     )
     assert one == three == []
     assert two[0].message.startswith("etcd has two members, a and b")
-    assert two[0].commands == ("kairos role set b worker", "kairos role set C master/ha")
+    assert two[0].commands == ("kairos cluster grow --masters 3",)
+
+
+@pytest.mark.parametrize(
+    ("changes", "commands"),
+    [
+        ({"reports": {}}, ("kairos cluster grow --masters 3", "kairos role set b worker")),
+        ({"overrides": {C: Role.WORKER}}, ("kairos role set C master/ha",)),
+    ],
+    ids=["no worker", "its role is set"],
+)
+def test_two_etcd_members_get_other_advice_if_no_worker_can_be_added(changes: dict, commands: tuple) -> None:
+    view = replace(VIEW, alive=frozenset(NODES), reports={C: Report(role="worker")})
+    [finding] = examine_etcd_size(Situation(replace(view, **changes), Decision("kairos-1", A, "1", ha=(B,), masters=1)))
+    assert finding.commands == commands
 
 
 def test_a_stale_cordon_reaches_the_status_with_commands_that_end_it() -> None:

@@ -98,10 +98,11 @@ class Cluster:
 
 
 class Risk(NamedTuple):
-    """A finding, and the machines whose loss it describes."""
+    """A finding, and the machines whose loss it describes. It `is_known` if the doctor has its own note about it."""
 
     machines: tuple[str, ...]
     finding: Finding
+    is_known: bool = False
 
 
 def risks_of(cluster: Cluster) -> list[Risk]:
@@ -126,9 +127,10 @@ def risks_of(cluster: Cluster) -> list[Risk]:
 
 def findings_of(risks: Sequence[Risk], machine: str = "") -> list[Finding]:
     """Return a limited number of findings about one machine, or about the whole cluster."""
-    found = [each.finding for each in risks if not machine or machine in each.machines]
-    if not found:
+    risks = [each for each in risks if not machine or machine in each.machines]
+    if not risks:
         return [Finding(CHECK, Severity.OK, f"the cluster survives the loss of {machine or 'any one machine'}")]
+    found = [each.finding for each in risks if machine or not each.is_known]
     limit = MAX_OF_MACHINE if machine else MAX_OVERVIEW
     if len(found) <= limit:
         return found
@@ -180,7 +182,9 @@ def _of_masters(cluster: Cluster) -> Iterator[Risk]:
         return
     count = f"{len(up)} of {len(cluster.masters)} masters are up"
     message = f"if {' or '.join(up)} is lost, the Kubernetes API stops: {count}, and it needs {needed}"
-    yield Risk(tuple(up), Finding(CHECK, Severity.NOTE, message, remedy, code="loss-of-quorum"))
+    finding = Finding(CHECK, Severity.NOTE, message, remedy, code="loss-of-quorum")
+    has_two_etcd_members = len(cluster.masters) == 2 and not cluster.has_external_datastore
+    yield Risk(tuple(up), finding, is_known=has_two_etcd_members)
 
 
 def _of_services(cluster: Cluster) -> Iterator[Risk]:

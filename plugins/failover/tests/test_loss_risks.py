@@ -219,7 +219,6 @@ async def test_the_advice_for_a_volume_depends_on_its_backups(host, objects):
     ("masters", "is_external", "code", "commands"),
     [
         ([True], False, "loss-of-only-master", ("kairos restore", "kairos cluster grow --masters 3")),
-        ([True, True], False, "loss-of-quorum", ("kairos restore",)),
         ([True, True, False], False, "loss-of-quorum", ("kairos restore",)),
         ([True, True, True, True, False], False, "", ()),
         ([True], True, "loss-of-only-master", ("kairos restore", "kairos cluster grow --masters 2")),
@@ -237,6 +236,13 @@ def test_the_masters_need_a_margin(masters, is_external, code, commands):
         has_external_datastore=is_external,
     )
     assert [(each.code, each.commands) for each in findings_of(risks_of(cluster))] == [(code, commands)]
+
+
+def test_the_overview_leaves_two_members_of_etcd_to_the_note_of_the_doctor():
+    machines = frozenset("abc")
+    risks = risks_of(Cluster(is_on=True, machines=machines, open_machines=machines, masters={"a": True, "b": True}))
+    assert findings_of(risks) == []
+    assert [each.code for each in findings_of(risks, "a")] == ["loss-of-quorum"]
 
 
 async def test_failover_that_is_off_gets_a_note_unless_there_is_only_one_machine(host, objects):

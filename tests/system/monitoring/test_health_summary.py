@@ -145,7 +145,7 @@ async def test_a_two_member_etcd_raises_a_warning_until_the_suggested_fix_is_app
 
     seen = await until(agents, lambda seen: is_ready(seen, 2, 1), FORMED, "a warning")
     master = next(agent for agent, each in zip(agents, seen, strict=True) if each["me"]["role"] != "worker")
-    await master.machine.run(*etcd_warnings(seen[0])[0].rpartition(": ")[2].split())
+    await master.machine.run(*etcd_warnings(seen[0])[0].rpartition(": ")[2].split(), "--yes", timeout=FORMED)
     await until(agents, lambda seen: is_ready(seen, 3, 0), FORMED, "three masters")
 
 

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.simulation
 
 KEY = {"KAIROS_OPERATOR_KEY": "/etc/kairos/operator.key"}
 TIMEOUT = 300
-ABOUT_MASTERS = ("two-etcd-members", "too-few-masters", "no-spare")
+ABOUT_MASTERS = ("two-etcd-members", "too-few-masters", "no-spare", "loss-of-quorum")
 
 NOTICED = 30
 """Seconds after which all machines know of a change."""
@@ -135,7 +135,7 @@ async def go_down_to_one_master_and_back(lab, has_key):
     for words in (*plans, ("revoke", third.name, "--force")) if has_key else plans:
         assert "leave two masters" in await kairos(laptop, *words, "--dry-run")
     assert "leave two masters" in await kairos(third, "leave")
-    down, _ = (await notes())["two-etcd-members"]["commands"]
+    _, down = (await notes())["two-etcd-members"]["commands"]
     assert "leave two masters" not in await kairos(laptop, *down.split()[1:])
     await until_ready_as(second, "worker")
     assert await notes() == {}
@@ -151,7 +151,7 @@ async def go_down_to_one_master_and_back(lab, has_key):
     assert await etcd_members(first) == {first.name}
 
     assert "with two masters" in await kairos(laptop, "role", "set", new.name, "master/ha")
-    _, up = (await notes())["two-etcd-members"]["commands"]
+    [up] = (await notes())["two-etcd-members"]["commands"]
     await kairos(laptop, *up.split()[1:])
     assert await notes() == {}
     assert await etcd_members(first) == {first.name, second.name, new.name}
@@ -161,6 +161,26 @@ async def go_down_to_one_master_and_back(lab, has_key):
 @pytest.mark.parametrize("has_key", [False, True])
 def test_the_advice_for_two_masters_leads_to_one_that_stays_alone_and_to_three(runner, has_key):
     runner.run(go_down_to_one_master_and_back, has_key)
+
+
+async def replace_a_removed_master(lab):
+    laptop, first, second, third, worker = await form(lab, 4, 3, has_key=True)
+
+    async def advice():
+        await asyncio.sleep(4 * NOTICED)
+        found = json.loads(await kairos(laptop, "doctor", "--json"))
+        return [each["commands"] for each in found if each["code"] in ABOUT_MASTERS]
+
+    await kairos(laptop, "node", "remove", third.name, "--yes")
+    assert await advice() == [["kairos cluster grow --masters 3"]]
+    await kairos(laptop, "cluster", "grow", "--masters", "3", "--yes")
+    assert await advice() == []
+    assert await etcd_members(first) == {first.name, second.name, worker.name}
+
+
+@pytest.mark.thorough
+def test_a_missing_master_gets_one_note_whose_command_replaces_it(runner):
+    runner.run(replace_a_removed_master)
 
 
 async def ask_all_at_once(lab):
