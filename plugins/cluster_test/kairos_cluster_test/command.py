@@ -54,21 +54,19 @@ def command(image: str, timeout: float, api: str | None, as_json: bool) -> None:
         client = RetryingClient(fetch_kubeconfig(agent, wait=timeout), OWNER)
         lan = read_lan_addresses(agent)
     may_choose = click.get_current_context().get_parameter_source("image") is ParameterSource.DEFAULT
+    options = Options(image=image, timeout=timeout)
     try:
-        report = run(_test(client, lan, Options(image=image, timeout=timeout), may_choose_image=may_choose))
+        report = run(_test(client, lan, options, may_choose_image=may_choose, as_json=as_json))
     except asyncio.CancelledError:
         raise click.Abort from None
-    if as_json:
-        print_json(report.to_json())
-    else:
-        click.echo(report.to_text())
     if report.failures:
         raise SystemExit(1)
 
 
 async def _test(
-    client: KubernetesClient, lan: LanAddresses, options: Options, *, may_choose_image: bool = False
+    client: KubernetesClient, lan: LanAddresses, options: Options, *, may_choose_image: bool, as_json: bool
 ) -> Report:
+    """Run the checks, and print the result. The table comes before the cleanup, which can take longer than they do."""
     async with step("Reading the cluster"):
         survey = await survey_cluster(client, lan)
     if may_choose_image:
@@ -78,12 +76,21 @@ async def _test(
     checking = asyncio.create_task(Checks(namespace, survey, options, report).run())
     on_signals(checking.cancel, "SIGINT", "SIGTERM", "SIGHUP")
     await asyncio.wait([checking])
-    if left := await _clean_up(namespace, may_skip=checking.cancelled()):
+    try:
+        if not (as_json or checking.cancelled() or checking.exception()):
+            click.echo(report.to_text())
+    finally:  # also if the output is a closed pipe
+        left = await _clean_up(namespace, may_skip=checking.cancelled())
+    if left:
         remedy = f"Run: kubectl delete namespace {namespace.name}. A later test also deletes what is left"
         report.fail(Check.CLEANUP, (), left, remedy)
         if checking.cancelled() or checking.exception():
             say(f"Warning: {left}. {remedy}")
+        elif not as_json:
+            click.echo(report.failures[-1].to_text())
     checking.result()
+    if as_json:
+        print_json(report.to_json())
     return report
 
 

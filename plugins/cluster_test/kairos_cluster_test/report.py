@@ -38,6 +38,12 @@ class Failure(NamedTuple):
     message: str
     remedy: str
 
+    def to_text(self) -> str:
+        """Return the failure and its fix, on a line each."""
+        place = f" on {', '.join(self.nodes)}" if self.nodes else ""
+        lines = (f"{self.check.upper()} failed{place}: {self.message}", f"  Fix: {self.remedy}")
+        return "\n".join(map(printable, lines))
+
 
 class Report:
     """The result of each check on each node. `skipped` says why a check does not apply to the cluster."""
@@ -80,8 +86,6 @@ class Report:
             lines.append(f"Nodes without a failure: {hidden}")
         lines.append("")
         lines += [f"{check.upper()} was skipped: {reason}." for check, reason in self.skipped.items()]
-        for check, nodes, message, remedy in self.failures:
-            place = f" on {', '.join(nodes)}" if nodes else ""
-            lines += [f"{check.upper()} failed{place}: {message}", f"  Fix: {remedy}"]
+        lines += [line for each in self.failures for line in each.to_text().splitlines()]
         lines.append("The test has failed." if self.failures else "The test has passed.")
         return "\n".join(map(printable, lines))
