@@ -445,6 +445,10 @@ class Deployment:
         if errors := await on_each(others, commit):
             await self._masters.election.continue_without(errors, config.summary.nodes_to_start)
             raise_for(errors, failure)
+        # Last, so that their agents start with the new files.
+        removed = [machine for machine in self._machines if machine.facts.has("left")]
+        failure = "these machines could not join again. Run the command again to continue:"
+        raise_for(await on_each(removed, Machine.rejoin), failure)
 
     async def _confirm_update(
         self, machine: Machine, config: ConfigFile, bridge: Bridge, untouched: Sequence[Machine] = ()
@@ -489,10 +493,12 @@ def _is_broken(machine: Machine) -> bool:
 
 
 def _is_incomplete(machine: Machine, config: ConfigFile | None) -> bool:
-    """Return True if a machine lacks Kairos, or has failed to get k3s. The master that kept its files may be lost."""
+    """Return True if a machine lacks Kairos or k3s. The master that kept the files of k3s may be lost."""
     if not is_installed(machine):
         return True
     if config is None or machine.facts.files.get(CONFIG) not in (config.text, worker_file(config).text):
         return False  # only --update replaces another file
+    if machine.facts.has("left"):  # it has erased Kubernetes
+        return True
     is_pinned = config.summary.engine == "k3s" and bool(config.install_setting("version"))
     return is_pinned and machine.status.has_failed and not machine.facts.get("k3s")

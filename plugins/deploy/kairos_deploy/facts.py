@@ -145,8 +145,10 @@ def find_problems(  # noqa: PLR0913 - the options are keywords
         return
     if conflict := _other_network(facts, config, how_to_copy):
         yield conflict
-    elif facts.has("left"):
-        yield f"it has left its network. To let it join again, run there as root: {facts.kairos} join"
+    elif facts.has("revoked"):
+        yield f"it was revoked. If you trust it again, first run there as root: {facts.kairos} uninstall --purge"
+    elif facts.has("left") and adopts:
+        yield f"it has left a Kairos network. First run there as root: {facts.kairos} uninstall --purge"
     elif facts.get("kubernetes") and not facts.all("election") and not adopts:
         path = facts.get("kubernetes")
         advice = _ADOPT if "k3s" in path else "Uninstall that first."

@@ -230,6 +230,11 @@ class Machine:
         await self.ssh.step("commit")
         self.status = AgentStatus()
 
+    async def rejoin(self) -> None:
+        """Let a machine that was removed from its cluster join as a new node. Raises DeployError."""
+        self.say("was removed from the cluster, and joins again")
+        await self.ssh.step("rejoin")
+
 
 async def on_each(
     machines: Sequence[Machine], work: Callable[[Machine], Awaitable[object]]

@@ -171,6 +171,7 @@ inspect_kairos() {
     say kairos "$(installed_program)"
     if has_kairos; then say has kairos; fi
     if [ -e /var/lib/kairos/left ]; then say has left; fi
+    if grep -qs revoked /var/lib/kairos/left; then say has revoked; fi
     if [ -e "$STAGE/installing" ]; then say has unfinished; fi
     if [ -d "$ROOT/k3s" ]; then say has brought-k3s; fi
     say build "$(cat "$ROOT/current/BUILD" 2>/dev/null)"
@@ -455,6 +456,9 @@ discard() {
 # -- Steps that change the machine -----------------------------------------------------------------------------
 
 start() { service_control start >/dev/null; }
+
+# The agent of a machine that has left its network waits for this.
+rejoin() { installed_kairos join >/dev/null; }
 
 # set_role FILE TEXT: writes the file, or deletes it if the text is empty. The agent reads its files only at a start.
 set_role() {

@@ -58,7 +58,7 @@ def test_a_host_that_ssh_could_misread_is_rejected_before_anything_runs(host: st
         ([("read-only", "/usr/local/bin")], None, "mount --bind /opt/local-bin /usr/local/bin"),
         ([("noexec./opt/kairos", "/"), ("noexec./var/lib/rancher", "/")], None, "/ is mounted noexec"),
         ([("has", "unmounted-cgroups")], ("has", "memory-cgroup"), "rc-service cgroups start"),
-        ([("has", "left")], None, "kairos join"),
+        ([("has", "left"), ("has", "revoked")], None, "it was revoked"),
         ([("election", "00000000-kairos.json")], None, "state of another network"),
         (file(CONFIG.text + "  network_id: other"), None, "token of another network"),
         (file("p2p:\n  network_token: x"), None, "its configuration is invalid"),
@@ -78,6 +78,13 @@ def test_deploy_accepts_an_existing_cluster_node_or_a_config_file_without_a_toke
     assert list(find_problems(Facts(node), "k3s", CONFIG)) == []
     other_settings = file('# network_token: x\np2p:\n  network_token: ""\nusers: []')
     assert list(find_problems(Facts([*FIT, *other_settings]), "k3s", None)) == []
+
+
+def test_a_removed_machine_can_be_deployed_again_but_not_adopted() -> None:
+    removed = Facts([*FIT, ("has", "service"), ("has", "left"), *file(CONFIG.text)])
+    assert list(find_problems(removed, "k3s", CONFIG)) == []
+    [problem] = find_problems(removed, "k3s", CONFIG, adopts=True)
+    assert "it has left a Kairos network" in problem
 
 
 def test_deploy_requires_kubeadm_to_be_installed_already() -> None:

@@ -131,6 +131,23 @@ async def test_one_command_turns_a_blank_machine_into_a_cluster(site):
 
 
 @pytest.mark.thorough
+async def test_a_removed_machine_joins_again_when_it_is_deployed(site):
+    await site.add("one")
+    site.publish_fake_k3s()
+    await site.sh("kairos deploy one")
+    removed = await site.add("two")
+    await site.sh("kairos deploy two")
+    await site.sh("kairos node remove two --yes")
+    await eventually(lambda: removed.run("test", "-e", "/var/lib/kairos/left"), 120)
+
+    result = await site.sh("kairos deploy two")
+
+    assert "joins again" in result.stdout
+    nodes = (await site.sh("kubectl get nodes")).stdout
+    assert re.findall(r"^(\S+) +Ready\b", nodes, re.MULTILINE) == ["one", "two"]
+
+
+@pytest.mark.thorough
 async def test_a_machine_that_has_failed_to_get_k3s_gets_that_and_keeps_its_kairos(site):
     machine = await site.add("one")
     site.publish_fake_k3s()
