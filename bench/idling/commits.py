@@ -19,7 +19,7 @@ SYSTEM_PYTHON = "/usr/bin/python3"
 
 LAST_WITH_SYSTEM_PYTHON = "ed89893c"
 
-LAST_RELEASE = "ed89893c"
+LAST_RELEASE = "7e9b58bb"
 """The commit with which a benchmark compares the working tree by default."""
 
 

@@ -54,7 +54,10 @@ def entry_points_of(source):
 
 
 if __name__ == "__main__":
-    from kairos_app.cli import plugin_commands  # where the release has it
+    try:
+        from kairos_app.cli.plugins import plugin_commands
+    except ImportError:
+        from kairos_app.cli import plugin_commands  # where 0.8.0 has it
 
     source = Path(sys.argv[1])
     assert Path(plugin_commands.__file__).is_relative_to(source)

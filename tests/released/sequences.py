@@ -16,13 +16,6 @@ from kairos_testing.webhook import Webhook
 from tests.offsite.mirrored import ACCESS_KEY, FETCH, SECRET_KEY
 from tests.released.script import FILES, TIMEOUT
 
-RELEASED_FETCH = """
-import sys
-from kairos_fleet.cli.offsite_restore import cluster_file
-print(cluster_file.main(sys.argv[1:], standalone_mode=False))
-"""
-"""`FETCH` for the Python of a release."""
-
 
 async def everyday(script):
     await script.add_laptop("laptop")
@@ -181,8 +174,7 @@ async def rebuild(script):
     await script.lose_everything()
     await script.add_laptop("new-laptop")
     python = sys.executable if script.program == "kairos" else str(Path(script.program).with_name("python"))
-    fetch = FETCH if script.program == "kairos" else RELEASED_FETCH
-    fetched = await script.laptop.run(python, "-c", fetch, bucket, "--endpoint", s3.endpoint, env=script.environment)
+    fetched = await script.laptop.run(python, "-c", FETCH, bucket, "--endpoint", s3.endpoint, env=script.environment)
     script.config = fetched.stdout
     await script.deploy("new-1")
     await script.run(f"kairos restore {place}", "--yes")

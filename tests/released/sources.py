@@ -14,9 +14,10 @@ COMMITS = {
     "0.6.0": "747f0d93",
     "0.7.0": "0fc96afe",
     "0.8.0": "ed89893c",
+    "0.9.0": "7e9b58bb",
 }
 
-LAST_RELEASE = "0.8.0"
+LAST_RELEASE = "0.9.0"
 """The release that runs beside today's code. The earlier ones only write data, which today's code must open."""
 
 

@@ -79,7 +79,7 @@ async def test_the_upgrade_brings_a_backup_that_outlives_the_only_master(program
         assert "kept" in await names(worker, "namespaces")
 
 
-async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_one_of_today_does_with_0_8_0(program_of, release):
+async def test_a_backup_of_0_7_0_replaces_a_lost_master_today_and_the_last_release_restores_todays(program_of, release):
     first = program_of("0.7.0")
     network = Network.new(1, operator=True)
     async with Lab() as lab:

@@ -1,4 +1,4 @@
-"""The plugins in the examples, the manual and the templates of 0.8.0 pass their tests, unchanged."""
+"""The plugins in the examples, the manual and the templates of the releases pass their tests, unchanged."""
 
 import re
 import shlex
@@ -8,7 +8,7 @@ import pytest
 
 from tests.example_plugins import TEST_RUNS, environment_with, run_example_tests
 from tests.released.programs import ask
-from tests.released.sources import unpack
+from tests.released.sources import LAST_RELEASE, unpack
 
 WRITE_PROJECT = """
 import json, sys
@@ -19,9 +19,9 @@ print(json.dumps(scaffold.__file__))
 """
 
 
-@pytest.fixture(scope="module")
-def source(tmp_path_factory) -> Path:
-    return unpack("0.8.0", tmp_path_factory.mktemp("source"))
+@pytest.fixture(scope="module", params=["0.8.0", pytest.param(LAST_RELEASE, marks=pytest.mark.thorough)])
+def source(request, tmp_path_factory) -> Path:
+    return unpack(request.param, tmp_path_factory.mktemp("source"))
 
 
 def generate(source: Path, kind: str, name: str, project: Path) -> None:

@@ -109,7 +109,8 @@ async def test_the_command_in_the_status_restores_the_masters_that_0_7_0_has_for
         assert ["kept" in await names(node, "namespaces") for node in new] == [True] * 3
 
 
-async def test_the_masters_that_the_last_release_has_archived_are_valid_after_an_upgrade(release):
+async def test_the_masters_that_0_8_0_has_archived_are_valid_after_an_upgrade(program_of):
+    release = program_of("0.8.0")
     async with Lab() as lab, logs_on_failure(lab):
         cluster = Cluster(lab, has_key=True)
         await cluster.open_laptop("laptop", TODAY)

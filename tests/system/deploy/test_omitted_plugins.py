@@ -16,7 +16,7 @@ from tests.system.deploy.test_upgrade_and_return import (
     builds,
     copy_to_laptop,
     install_on_laptop,
-    upgrade_to_last_release,
+    upgrade_to_minimum_version,
 )
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(3000)]
@@ -53,7 +53,7 @@ async def plugins_of(machine):
 
 
 async def test_a_cluster_of_0_5_0_without_the_dht_and_the_vpn_gets_neither_from_a_release(
-    site, released_archive, libraries, tmp_path
+    site, archive_of_0_8_0, libraries, tmp_path
 ):
     await install_on_laptop(site, await asyncio.to_thread(build_old_archive, tmp_path, libraries))
     release = await copy_to_laptop(site, site.archive)
@@ -63,7 +63,7 @@ async def test_a_cluster_of_0_5_0_without_the_dht_and_the_vpn_gets_neither_from_
     before = await plugins_of(first)
     assert before & {UPS, *OMITTED} == {UPS}
 
-    await upgrade_to_last_release(site, released_archive)
+    await upgrade_to_minimum_version(site, archive_of_0_8_0)
     await site.sh(f"kairos upgrade agent {release} --yes")
     assert builds(site) == {site.archive.parent.name}
     chosen = await plugins_of(first)

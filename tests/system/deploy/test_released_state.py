@@ -20,7 +20,7 @@ from tests.system.deploy.test_upgrade_and_return import (
     builds,
     copy_to_laptop,
     install_on_laptop,
-    upgrade_to_last_release,
+    upgrade_to_minimum_version,
 )
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(2400)]
@@ -33,7 +33,7 @@ async def back_up(site):
     return json.loads(created.stdout)["id"]
 
 
-async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site, archive_of_0_7_0, released_archive):
+async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site, archive_of_0_7_0, archive_of_0_8_0):
     machines = server, _ = await server_and_agent(site)
     nodes = await ready_nodes(server)
     files = [await files_of(each) for each in machines]
@@ -49,8 +49,8 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
         assert (refused.code, "needs Kairos 0.8.0 or later" in refused.stderr) == (1, True), refused.stderr
     assert builds(site) == {archive_of_0_7_0.parent.name}
 
-    await install_on_laptop(site, released_archive)
-    await upgrade_to_last_release(site, released_archive)
+    await install_on_laptop(site, archive_of_0_8_0)
+    await upgrade_to_minimum_version(site, archive_of_0_8_0)
     await install_on_laptop(site, site.archive)
     await site.sh(f"kairos upgrade agent {archive} --yes")
     assert builds(site) == {site.archive.parent.name}
@@ -74,7 +74,7 @@ async def test_a_cluster_that_0_7_0_has_adopted_lives_on_and_is_handed_back(site
     assert await ready_nodes(server) == nodes
 
 
-async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, archive_of_0_7_0, released_archive):
+async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, archive_of_0_7_0, archive_of_0_8_0):
     node = await site.add("node")
     site.publish_fake_k3s()
     await install_on_laptop(site, archive_of_0_7_0)
@@ -86,9 +86,9 @@ async def test_a_directory_of_0_7_0_deploys_a_cluster_and_upgrades_it(site, arch
     await install_on_laptop(site, site.archive)
     refused = await site.sh("kairos deploy --from first node", check=False)
     assert (refused.code, "older than Kairos 0.8.0" in refused.stdout + refused.stderr) == (1, True)
-    await copy_to_laptop(site, released_archive)
-    await site.sh(f"kairos deploy --from first node --release {released_archive.parent.name}")
-    assert builds(site) == {released_archive.parent.name}
+    await copy_to_laptop(site, archive_of_0_8_0)
+    await site.sh(f"kairos deploy --from first node --release {archive_of_0_8_0.parent.name}")
+    assert builds(site) == {archive_of_0_8_0.parent.name}
     assert K3S in (await sh(node, "k3s --version")).stdout
 
     await site.sh("kairos upgrade kubernetes --from second --yes")

@@ -16,8 +16,6 @@ from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.lab import LabError
 from kairos_testing.lab.hosting import Hosting
 from kairos_testing.ssh_site import TIMEOUT
-from tests.released.sources import COMMITS
-from tests.system.conftest import build_released_archive
 from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop, kubernetes_starts
 from tests.system.engines import distribution_with_addons, provide_ingress
 from tests.system.security.test_defaults import PAGE, serve_like_service_lb
@@ -41,8 +39,8 @@ while True:
 
 
 @pytest.fixture(scope="module")
-def old(libraries, tmp_path_factory):
-    return build_released_archive(COMMITS["0.8.0"], tmp_path_factory.mktemp("release"), libraries)
+def old(archive_of_0_8_0):
+    return archive_of_0_8_0
 
 
 def request(address, host):

@@ -1,4 +1,4 @@
-"""A cluster that version 0.2.0 made is upgraded by way of the last release, and keeps everything that it had."""
+"""A cluster that version 0.2.0 made is upgraded by way of 0.8.0, and keeps everything that it had."""
 
 import asyncio
 import hashlib
@@ -54,12 +54,13 @@ def pack(directory: Path, build: str, wheels: Path, interpreter: str, libraries:
 
 
 @pytest.fixture
-def archives(tmp_path: Path, wheels: Path, released_wheels: Path, libraries: Path) -> tuple[Path, Path, Path]:
-    """Archives of version 0.2.0, of the last release, and of the current code."""
+def archives(tmp_path: Path, wheels: Path, libraries: Path) -> tuple[Path, Path, Path]:
+    """Archives of version 0.2.0, of 0.8.0, and of the current code."""
     oldest = build_released_wheels(COMMITS["0.2.0"], tmp_path / "release")
+    between = build_released_wheels(COMMITS["0.8.0"], tmp_path / "between")
     return (
         pack(tmp_path / "old", "0.2.0-old", oldest, *runtime_of(COMMITS["0.2.0"])),
-        pack(tmp_path / "last", "0.8.0-last", released_wheels, *runtime_of(COMMITS["0.8.0"])),
+        pack(tmp_path / "last", "0.8.0-last", between, *runtime_of(COMMITS["0.8.0"])),
         pack(tmp_path / "new", "99.0.0-new", wheels, sys.executable, libraries),
     )
 
