@@ -1,24 +1,25 @@
 """Takes and checks snapshots of etcd. A snapshot is etcd's database file, followed by its SHA-256.
 
-All functions block, and raise OSError, or ValueError for damaged data. Source: etcd-io/etcd, server/storage/mvcc.
+The plain functions block. All raise OSError, or ValueError for damaged data.
+Source: etcd-io/etcd, server/storage/mvcc.
 """
 
 from __future__ import annotations
 
-import base64
+import asyncio
 import hashlib
-import http.client
-import json
 import shutil
-import ssl
 import struct
 import time
-from contextlib import closing
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing
 from pathlib import Path
 from typing import BinaryIO
 
 from kairos_core.system.files import lock
 from kairos_sdk.datastore.bolt import BoltFile
+from kairos_sdk.datastore.grpc import parts, stream, tls_context
+from kairos_sdk.datastore.operations import finish_in_thread
 from kairos_sdk.datastore.stored_objects import (
     MASTER_LEASES,
     SYSTEM_NAMESPACE,
@@ -42,19 +43,25 @@ _DIGEST = 32  # bytes of the SHA-256 at the end of a snapshot
 _CHUNK = 1 << 20  # bytes per read
 
 
-def download(context: ssl.SSLContext, target: Path, port: int = CLIENT_PORT) -> None:
-    """Take a snapshot of the etcd on this machine. Source: etcd.io, dev-guide/api_grpc_gateway."""
-    connection = http.client.HTTPSConnection("127.0.0.1", port, timeout=TIMEOUT, context=context)
-    with closing(connection), target.open("wb") as file:
-        try:
-            connection.request("POST", "/v3/maintenance/snapshot", "{}")
-            with connection.getresponse() as response:
-                while line := response.readline(_CHUNK):
-                    if b'"result"' not in line:
-                        raise ValueError(f"etcd answered {line[:200].decode(errors='replace').strip()!r}")
-                    file.write(base64.b64decode(json.loads(line)["result"].get("blob", "")))
-        except (ConnectionError, TimeoutError, ssl.SSLError, http.client.HTTPException) as error:
-            raise ValueError(f"etcd at 127.0.0.1:{port} did not send the snapshot ({error})") from None
+async def download(credentials: Sequence[Path], target: Path, port: int = CLIENT_PORT) -> None:
+    """Take a snapshot of the etcd on this machine, with the files of `Engine.etcd_credentials`.
+
+    An error of etcd only shortens the file, so verify it with `cluster_uid`. Source: api/etcdserverpb/rpc.proto.
+    """
+    context = await asyncio.to_thread(tls_context, credentials)
+    with await asyncio.to_thread(target.open, "wb") as file:
+        async with aclosing(stream(port, context, "/etcdserverpb.Maintenance/Snapshot", b"")) as answers:
+            while (answer := await _next_answer(answers, port)) is not None:
+                await finish_in_thread(file.writelines, parts(answer, 3))
+
+
+async def _next_answer(answers: AsyncIterator[bytes], port: int) -> bytes | None:
+    try:
+        async with asyncio.timeout(TIMEOUT):
+            return await anext(answers, None)
+    except OSError as error:
+        reason = str(error) or "no answer"
+        raise ValueError(f"etcd on port {port} did not send it ({reason}). See: kairos engine logs") from None
 
 
 def copy_stopped(database: Path, target: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shutil
-import ssl
 from collections.abc import AsyncIterator, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
@@ -76,12 +75,11 @@ class SnapshotFiles:
         """Add data to the snapshot from a database file: SQLite (even while in use), or that of a stopped etcd."""
         await finish_in_thread(sqlite.copy if self.kind == "sqlite" else etcd.copy_stopped, database, self._data)
 
-    async def add_running_etcd(self, authority: Path, certificate: Path, key: Path) -> None:
+    async def add_running_etcd(
+        self, authority: Path, certificate: Path, key: Path, port: int = etcd.CLIENT_PORT
+    ) -> None:
         """Add the data of this machine's running etcd to the snapshot, using the given client certificate."""
-        context = ssl.create_default_context(cafile=authority)
-        context.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Kubernetes' authorities lack extensions that it demands
-        context.load_cert_chain(certificate, key)
-        await finish_in_thread(etcd.download, context, self._data)
+        await etcd.download((authority, certificate, key), self._data, port)
 
     async def add_cluster_uid(self, keys: Path, kubeconfig: Path | None) -> None:
         """Add the only data of a snapshot of the kind "external". Raises EngineError too.

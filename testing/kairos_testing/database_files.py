@@ -47,7 +47,7 @@ def write_database(  # noqa: PLR0913 - the keyword arguments are optional
     with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
         if path.suffix != ".db":
             changes = {
-                revision.to_bytes(8) + b"_" + bytes(8): _field(1, key.encode()) + _field(5, value)
+                revision.to_bytes(8) + b"_" + bytes(8): encode_field(1, key.encode()) + encode_field(5, value)
                 for revision, (key, value) in enumerate(values.items(), 2)
             }
             meta = {_COMPACTED: REVISION.pack(revision, b"_", 0)} if revision else {}
@@ -92,7 +92,7 @@ def _values(path: Path) -> dict[str, bytes]:
         return {name: bytes(value) for name, value in connection.execute("SELECT name, value FROM kine")}
 
 
-def _field(number: int, content: bytes) -> bytes:
+def encode_field(number: int, content: bytes) -> bytes:
     """Encode a Protobuf field of bytes."""
     head = bytearray([number << 3 | 2])
     size = len(content)

@@ -6,7 +6,7 @@ takes one value; k3s itself rejects unknown flags.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable
 from types import MappingProxyType
 
 from kairos_sdk.service.arguments import Argument, CommandLine
@@ -52,9 +52,6 @@ SHORT = MappingProxyType(
         "t": "token",
     }
 )
-
-SNAPSHOT_ALIASES = MappingProxyType({"d": "data-dir", "dir": "etcd-snapshot-dir", "s": "etcd-server", "s3": "etcd-s3"})
-"""The other names of the flags that Kairos gives to `k3s etcd-snapshot`. Source: pkg/cli/cmds/etcd_snapshot.go."""
 
 SECRET = MappingProxyType(
     {
@@ -106,12 +103,12 @@ def without_overridden(ours: Iterable[Argument], theirs: Iterable[Argument]) -> 
     return [argument for argument in ours if argument.name not in given]
 
 
-def as_in_config(words: Iterable[str], keys: Collection[str], aliases: Mapping[str, str] = SHORT) -> tuple[str, ...]:
+def as_in_config(words: Iterable[str], keys: Collection[str]) -> tuple[str, ...]:
     """Give each `--flag=value` the name that it has among the `keys` of k3s' configuration files.
 
     k3s puts those keys before its arguments (pkg/configfilearg/parser.go), and exits if a flag then has two names.
     """
-    names = {f"--{name}": f"-{alias}" for alias, name in aliases.items() if alias in keys}
+    names = {f"--{name}": f"-{alias}" for alias, name in SHORT.items() if alias in keys}
     parts = (word.partition("=") for word in words)
     return tuple(names.get(flag, flag) + equals + value for flag, equals, value in parts)
 

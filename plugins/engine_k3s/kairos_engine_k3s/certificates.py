@@ -24,8 +24,13 @@ CERTIFICATES = (
 )
 
 
+def etcd_client_files(server: Path) -> list[Path]:
+    """Return where the CA, the client certificate and its key for etcd are, below k3s' directory `server`."""
+    return [server / "tls/etcd" / name for name in ("server-ca.crt", "client.crt", "client.key")]
+
+
 def etcd_credentials(disk: Disk) -> Sequence[Path] | None:
     """Return the CA, the client certificate and its key for this server's etcd, or None if it has none. Blocks."""
     server = disk.path(f"{disk.state().data_directory}/server")
-    files = [server / "tls/etcd" / name for name in ("server-ca.crt", "client.crt", "client.key")]
+    files = etcd_client_files(server)
     return files if (server / "db/etcd/member").exists() and files[1].exists() else None

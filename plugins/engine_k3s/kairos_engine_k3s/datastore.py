@@ -37,7 +37,7 @@ from kairos_engine_k3s.snapshots import (
     delete_expiring_keys,
     fill_server,
     reset_etcd,
-    save_etcd,
+    save_data,
 )
 from kairos_engine_k3s.token_store import TokenStore, given_agent_token
 from kairos_engine_k3s.tokens import password, shared_token
@@ -93,10 +93,8 @@ class K3sDatastore(Datastore):
         async with SnapshotFiles.create(directory, _kind(launch, server)) as files:
             if launch.has_external_database:
                 await files.add_cluster_uid(server.path, self._disk.path(launch.kubeconfig))
-            elif files.kind == "sqlite":
-                await files.add_database(server.path / SQLITE)
             else:
-                await save_etcd(files, self._program(), server, launch.port, directory / "scratch")
+                await save_data(files, server, launch)
             return await self._finish(files, launch, server)
 
     async def final_snapshot(self, directory: Path) -> Snapshot:

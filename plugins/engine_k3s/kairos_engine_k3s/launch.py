@@ -64,6 +64,7 @@ LAST_IMPORT = f"{IMPORTS}/zz-kairos.txt"
 
 IMPORT_CACHE = f"{IMPORTS}/.cache.json"
 """The file in the data directory in which k3s lists the archives of images that it has imported."""
+ETCD_PORT = 2379
 KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 _INITIALISES = "--cluster-init"
 _LEASE = tuple(Argument("kube-controller-manager-arg", f"{name}={value}") for name, value in CONTROLLER_LEASE.items())
@@ -265,6 +266,13 @@ class Launch:
         """The port on loopback where the kubelet answers /healthz. Source: KubeletConfiguration v1beta1."""
         port = component_value(self.effective, "kubelet-arg", "healthz-port") or "10248"
         return int(port) if port.isdecimal() else 10248
+
+    @property
+    def etcd_port(self) -> int:
+        """The port on loopback where etcd answers its clients."""
+        urls = component_value(self.effective, "etcd-arg", "listen-client-urls") or ""
+        found = re.search(r"//127\.0\.0\.1:(\d+)", urls)
+        return int(found[1]) if found else ETCD_PORT
 
     def is_on(self, switch: str) -> bool:
         """Return True if a boolean flag is enabled."""

@@ -31,8 +31,6 @@ LOOK_AT_DELETION = 3.0
 TIMEOUT = 10.0
 """Seconds for one request to etcd."""
 
-_CLIENT_PORT = 2379
-
 _log = logging.getLogger(__name__)
 
 
@@ -47,8 +45,9 @@ class Member(NamedTuple):
 class Etcd:
     """The etcd of this server. Methods raise EngineError. Source: etcd-io/etcd, api/etcdserverpb/rpc.proto."""
 
-    def __init__(self, credentials: Sequence[Path]) -> None:
+    def __init__(self, credentials: Sequence[Path], port: int) -> None:
         self._credentials = credentials
+        self._port = port
 
     async def list_members(self) -> list[Member]:
         """Return the members that this one knows."""
@@ -62,7 +61,7 @@ class Etcd:
         try:
             context = await asyncio.to_thread(tls_context, self._credentials)
             async with asyncio.timeout(TIMEOUT):
-                return await call(_CLIENT_PORT, context, f"/etcdserverpb.Cluster/{method}", request)
+                return await call(self._port, context, f"/etcdserverpb.Cluster/{method}", request)
         except OSError as error:
             raise EngineError(
                 f"the request {method} to etcd failed: {str(error) or 'no answer'}. Check that most masters are running"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import ClassVar
 
@@ -14,18 +15,22 @@ from kairos_core import Attachment, Join, NodePlan, Role, SecretStr
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_testing.k3s import install_fake_k3s
 from kairos_testing.machines import EngineMachine, in_directories, machines
+from kairos_testing.ports import free_port
 
 
+@dataclass
 class Machine(EngineMachine):
     """A machine whose k3s is restarted quickly when it exits."""
 
     SERVICE = "k3s"
     TOKEN: ClassVar[str] = "the-cluster-token"
+    etcd_port: int = field(default_factory=free_port)
 
     def engine(self, *arguments: str, back_off: float = 0.2) -> K3sEngine:
         own = (f"--kubelet-arg=healthz-port={self.health}", *arguments)
+        etcd = f"--etcd-arg=listen-client-urls=https://127.0.0.1:{self.etcd_port}"
         return K3sEngine(
-            ServerSettings(args=(f"--https-listen-port={self.port}", *own)),
+            ServerSettings(args=(f"--https-listen-port={self.port}", etcd, *own)),
             AgentSettings(args=own),
             root=self.root,
             supervisor=ChildProcess(HOME, self.root, back_off=(back_off,)),

@@ -54,9 +54,11 @@ async def test_the_k3s_datastore_passes_the_datastore_contract_tests(machine: Ma
 @pytest.mark.thorough
 async def test_the_snapshot_settings_of_k3s_do_not_affect_backups(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
-    master.write({"etc/rancher/k3s/config.yaml": "etcd-s3: true\netcd-snapshot-dir: /nowhere\n"})
+    settings = "etcd-s3: true\netcd-snapshot-dir: /nowhere\netcd-snapshot-restrictions: all\n"
+    master.write({"etc/rancher/k3s/config.yaml": settings})
     engine, _ = await begun(master, role=Role.CLUSTER_INIT)
     await check_datastore(engine, master.plan(Role.CLUSTER_INIT), tmp_path)
+    assert not (master.root / SERVER / "db/snapshots").exists()
 
 
 @pytest.mark.parametrize("role", [Role.MASTER, pytest.param(Role.CLUSTER_INIT, marks=pytest.mark.thorough)])
@@ -187,22 +189,26 @@ async def test_a_k3s_that_logs_to_a_file_is_restored_with_its_charts_and_snapsho
     assert {name: (master.root / name).read_text() for name in files} == files
 
 
-async def test_a_snapshot_that_outlasts_its_command_is_used(
-    machine: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kairos_engine_k3s.snapshots.POLL", 0.01)
+async def test_a_snapshot_after_a_rotation_is_restored_with_the_new_token(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
     engine, _ = await begun(master, role=Role.CLUSTER_INIT)
-    alter_k3s(master, 'etcd-snapshot*stderr) "$0" "$@" --etcd-s3=false; echo context deadline exceeded >&2; exit 1')
-    assert (await datastore_of(engine).snapshot(tmp_path / "backup")).kind == "etcd"
+    before = await cluster_uid(engine, tmp_path)
+    server = f"--server=https://127.0.0.1:{master.port}"
+    await run_program(str(master.root / "usr/local/bin/k3s"), "token", "rotate", server, "--new-token=rotated")
+    snapshot = await datastore_of(engine).snapshot(tmp_path / "backup")
+    plan = await datastore_of(engine).restore(tmp_path / "backup", snapshot, master.plan(Role.CLUSTER_INIT))
+    await engine.apply(plan)
+    assert await cluster_uid(engine, tmp_path) == before
+    assert (master.root / SERVER / "token").read_text().endswith(":rotated\n")
 
 
-async def test_a_snapshot_that_k3s_refuses_after_a_rotation_names_the_restart(machine: Make, tmp_path: Path) -> None:
+async def test_a_snapshot_of_a_stopped_etcd_fails_and_leaves_no_files(machine: Make, tmp_path: Path) -> None:
     master = machine("master")
     engine, _ = await begun(master, role=Role.CLUSTER_INIT)
-    alter_k3s(master, "etcd-snapshot*) echo see server log for details: Unauthorized >&2; exit 1")
-    with pytest.raises(EngineError, match=r"k3s token rotate.*kairos engine restart"):
+    await datastore_of(engine).stop_api()
+    with pytest.raises(EngineError, match=f"cannot take a snapshot: etcd on port {master.etcd_port} did not send"):
         await datastore_of(engine).snapshot(tmp_path / "backup")
+    assert not list((tmp_path / "backup").iterdir())
 
 
 async def test_a_conversion_to_etcd_is_undone_after_a_power_cut(machine: Make, tmp_path: Path) -> None:

@@ -42,6 +42,7 @@ class _Controller(Server):
     MEMBERS_ARE_NODES = False
     HAS_PASSWORD_FILE = False
     HAS_LOG_OF_K3S = False
+    HAS_ETCD_PORT = False
     KEEPS_CERTIFICATES = False
 
     def __init__(self, options: Options, places: K0sPlaces, network: dict[str, Any] | None = None) -> None:

@@ -45,7 +45,7 @@ _DAY = 86400
 
 
 def new_authority(kind: str) -> Pair:
-    """Create a self-signed CA. `kind` is server or client."""
+    """Create a self-signed CA. `kind` is server, client or etcd."""
     key = generate_private_key(SECP256R1())
     stamp = int(time.time())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"k3s-{kind}-ca@{stamp}")])

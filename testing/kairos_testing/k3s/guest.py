@@ -37,9 +37,14 @@ def end_with_owner() -> None:
         threading.Thread(target=_follow, args=[descriptor], daemon=True).start()
 
 
+def is_guest() -> bool:
+    """Return True if this fake runs outside a lab machine."""
+    return _OWNER in os.environ
+
+
 def keep_to_loopback(listener: socket.socket) -> None:
     """Outside a lab machine, restrict a socket to the loopback interface. See SO_BINDTODEVICE in socket(7)."""
-    if _OWNER in os.environ:
+    if is_guest():
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, b"lo")
 
 

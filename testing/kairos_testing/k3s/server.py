@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 import secrets
@@ -14,7 +13,6 @@ from contextlib import suppress
 from functools import partial
 from http import HTTPStatus
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from kairos_testing.k3s import objects, running_version, version_with_commit
 from kairos_testing.k3s.access import Access, JoinRefusal, Unreachable
@@ -26,6 +24,7 @@ from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
 from kairos_testing.k3s.deploy import Deployer, write_charts
 from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files, rotate_keys
+from kairos_testing.k3s.etcd import EtcdPort, client_address, member_name, peer_url
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
 from kairos_testing.k3s.identity import KubeletIdentity, issue_identity
@@ -68,6 +67,9 @@ class Server:
 
     HAS_LOG_OF_K3S = True
     """Whether a start logs the harmless errors of k3s."""
+
+    HAS_ETCD_PORT = True
+    """Whether a server with etcd answers etcd's clients."""
 
     KEEPS_CERTIFICATES = True
     """Whether a start replaces only the certificates that expire soon, as in k3s."""
@@ -117,6 +119,7 @@ class Server:
         api.has_custom_cni = self._options.value("flannel-backend") == "none"
         listener = listen(self._options.value("bind-address"), self._port, api, self._tls)
         threading.Thread(target=listener.serve_forever, daemon=True).start()
+        self._open_etcd_port(api)
         if self.HAS_LOG_OF_K3S:
             log_server_start()
         api.is_member = False
@@ -212,6 +215,17 @@ class Server:
         self._certify("serving-kube-apiserver", "server-ca", ("k3s", "k3s"), [san for san in sans if san])
         self._certify("client-admin", "client-ca", ("system:admin", "system:masters"))
 
+    def _open_etcd_port(self, api: Api) -> None:
+        """Issue etcd's certificates, and answer its clients. Unlike in k3s, each server has its own CA for them."""
+        address = client_address(self._options)
+        if not (self.HAS_ETCD_PORT and self._kind == "etcd" and address):
+            return
+        if not (self._tls / "etcd/server-ca.crt").exists():
+            new_authority("etcd").save(self._tls / "etcd", "server-ca")
+        self._certify("etcd/server-client", "etcd/server-ca", ("etcd-server", "k3s"), ["127.0.0.1", "::1"])
+        self._certify("etcd/client", "etcd/server-ca", ("etcd-client", "k3s"))
+        EtcdPort(api, self._directory).start(*address)
+
     def _certify(self, file: str, issuer: str, subject: tuple[str, str], sans: Sequence[str] = ()) -> None:
         """Issue a certificate, unless its file has one that k3s would keep."""
         authority = Pair.load(self._tls, issuer)
@@ -240,7 +254,7 @@ class Server:
         """
         url = self._url
         listed = self._store.members().get(self._me.name)
-        if listed is not None and self._kind == "etcd" and _peer_url(listed) != _peer_url(url):
+        if listed is not None and self._kind == "etcd" and peer_url(listed) != peer_url(url):
             return False
         if listed == url:
             return True
@@ -460,10 +474,5 @@ def _saved_token(directory: Path) -> str:
 
 
 def _member(name: str, url: str) -> str:
-    """Return an etcd member as k3s shows it: its name, which ends in eight random digits, and its address."""
-    return f"{name}-{hashlib.sha256(name.encode()).hexdigest()[:8]}={_peer_url(url)}"
-
-
-def _peer_url(url: str) -> str:
-    """Return a member's etcd peer URL, derived from its API server URL."""
-    return f"https://{bracketed(urlsplit(url).hostname or '')}:2380"
+    """Return an etcd member as k3s shows it."""
+    return f"{member_name(name)}={peer_url(url)}"

@@ -10,7 +10,7 @@ from kairos_core.system.files import commit
 from kairos_engine_k3s.adoption.installation import Installation
 from kairos_engine_k3s.launch import ADOPTION_BACKUP
 from kairos_engine_k3s.server_directory import ETCD, SQLITE, ServerDirectory
-from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, save_etcd
+from kairos_engine_k3s.snapshots import OPTIONAL, REQUIRED, save_data
 from kairos_sdk.datastore.files import SnapshotFiles
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.trees import delete_tree
@@ -35,11 +35,7 @@ async def back_up(installation: Installation, disk: Disk) -> str:
         if shutil.disk_usage(server.path).free < needed:
             raise EngineError(f"the backup needs {needed >> 20} MiB in {launch.data_directory}. Free some disk space")
     async with SnapshotFiles.create(draft, server.kind or "") as files:
-        if files.kind == "sqlite":
-            await files.add_database(server.path / SQLITE)
-        else:
-            program = str(disk.path(installation.unit.command[0]))
-            await save_etcd(files, program, server, launch.port, draft / "scratch")
+        await save_data(files, server, launch)
         await finish_in_thread(files.add_keys, server.path, REQUIRED, OPTIONAL)
         await files.finish("k3s", "", "")  # verifies the data, and writes it to the disk
         await finish_in_thread(commit, draft, disk.path(target))

@@ -1,4 +1,4 @@
-"""A snapshot that is taken from a real etcd without k3s."""
+"""A snapshot that is taken from a real etcd."""
 
 import asyncio
 import hashlib
@@ -6,8 +6,8 @@ import os
 import subprocess
 
 import pytest
-from kairos_engine_k3s.snapshots import download_etcd
 
+from kairos_sdk.datastore.etcd import download
 from kairos_testing.k3s.authority import issue, new_authority
 from kairos_testing.kubernetes import fetch_kubernetes
 from kairos_testing.ports import free_port
@@ -33,7 +33,7 @@ async def test_etcd_sends_a_snapshot_that_is_larger_than_the_window_of_http2(tmp
     try:
         options = (f"--endpoints={url}", f"--cacert={ca}", "--dial-timeout=60s", "--command-timeout=60s")
         subprocess.run([programs / "etcdctl", *options, "put", "large"], input=value, check=True)
-        await download_etcd(credentials, tmp_path / "snapshot", port)
+        await download(credentials, tmp_path / "snapshot", port)
     finally:
         etcd.terminate()
         await etcd.wait()
