@@ -38,7 +38,6 @@ SAME_WORD = {
     # kinds of Kubernetes that others install, also where no plugin for them is installed
     "engine/distributions.py": {"k3s", "k3s-agent", "k0s", "k0scontroller", "k0sworker", "kubeadm", "kubelet"},
     "host/lan_interfaces.py": {"wireguard"},  # a kind of link
-    "kubernetes/user_objects.py": {"kubevip"},  # the name of a manifest
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger
     "health/connectivity.py": {"relay"},  # a kind of path

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core.errors import EngineError
+from kairos_core.interfaces.add_ons import AddOns
 from kairos_core.interfaces.datastore import Datastore
 from kairos_core.interfaces.upgrade import Upgrader
 from kairos_core.model import Address, EngineStatus, Finding, Inbound, NodePlan, Preview
@@ -259,6 +260,10 @@ class Engine(ABC):
     def image_cleanup(self) -> str:
         """Return the shell command with which a user deletes this machine's unused container images, or ""."""
         return ""
+
+    async def add_ons(self) -> AddOns:
+        """On a master, return the add-ons that do not count as use of the cluster. Raises EngineError if unknown."""
+        return AddOns()
 
     async def describe_node(self) -> Mapping[str, Any]:
         """Return this Node's `conditions` and its number of `pods`; see `OwnNode.describe`. Raises EngineError."""

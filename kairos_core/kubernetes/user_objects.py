@@ -1,15 +1,16 @@
 """Searches a cluster for an object that neither k3s nor Kairos has made. Whatever is not recognized is the user's.
 
-Source: k3s-io/k3s, manifests/ and pkg/util/client.go; kubernetes.io, reference/using-api/server-side-apply.
+Source: k3s-io/k3s, pkg/util/client.go; kubernetes.io, reference/using-api/server-side-apply.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from urllib.parse import urlencode
 
 from kairos_core.errors import EngineError
+from kairos_core.interfaces.add_ons import AddOns
 from kairos_core.kubernetes.api_requests import NAMES
 from kairos_core.kubernetes.objects import JSON, MANAGED_BY, PAGE_SIZE, ClusterObjects, Object
 
@@ -18,6 +19,9 @@ _BUILT_IN_NAMESPACES = ("default", "kube-node-lease", "kube-public", _SYSTEM)
 
 _METRICS = "metrics.k8s.io"
 """This group stores nothing, and fails while its pod is down."""
+
+_ADDONS = "addons"
+"""k3s deploys the user's manifests under the same field manager as its own, but lists each file as an Addon."""
 
 _IGNORED = ("events", "leases", "nodes")
 _VOLUMES = ("persistentvolumeclaims", "persistentvolumes")
@@ -29,26 +33,25 @@ _KUBERNETES = re.compile(
 )
 """The field managers of the programs in k3s."""
 
-_OWN_CHARTS = ("traefik", "traefik-crd")
-_OWN_MANIFESTS = (
-    *("ccm", "coredns", "local-storage", "rolebindings", "runtimes", "traefik"),
-    *("aggregated-metrics-reader", "auth-delegator", "auth-reader", "resource-reader"),
-    *("metrics-apiservice", "metrics-server-deployment", "metrics-server-service"),
-    *("kubevip", "kubevipmanifest"),
-)
-"""k3s deploys the user's manifests under the same field manager as these, but lists each file as an Addon."""
-
 
 class UserObjects(ClusterObjects):
     """Reads the metadata of all objects, of every kind that the API server stores."""
 
-    async def find(self) -> str:
-        """Return the first object of the user as RESOURCE/NAME, or "" if there is none.
+    async def find(self, add_ons: Callable[[], Awaitable[AddOns]]) -> str:
+        """Return an object of the user as RESOURCE/NAME, or "" if there is none.
 
-        Raises EngineError if any list cannot be read.
+        `add_ons` is `Engine.add_ons`. It is asked last, because a new cluster may still be installing them.
+        Raises EngineError if any list cannot be read, or if the answer depends on add-ons that are unknown.
         """
+        doubtful = []
         async for resource, metadata in self.scan():
-            if is_users(resource, metadata):
+            if resource == _ADDONS or _release_of(metadata):
+                doubtful.append((resource, metadata))
+            elif is_users(resource, metadata, AddOns()):
+                return f"{resource}/{metadata['name']}"
+        own = await add_ons() if doubtful else AddOns()
+        for resource, metadata in doubtful:
+            if is_users(resource, metadata, own):
                 return f"{resource}/{metadata['name']}"
         return ""
 
@@ -83,19 +86,20 @@ class UserObjects(ClusterObjects):
         return answer
 
 
-def is_users(resource: str, metadata: Object) -> bool:
+def is_users(resource: str, metadata: Object, own: AddOns) -> bool:
     """Return True unless an object's metadata shows that only k3s and Kairos have written it."""
     if resource in _VOLUMES:
         return True
-    if resource == "addons":
-        return metadata["name"] not in _OWN_MANIFESTS
-    if metadata.get("ownerReferences"):  # the owner decides, but a static pod has only its Node
-        return resource == "pods" and metadata["namespace"] != _SYSTEM
+    if resource == _ADDONS:
+        return metadata["name"] not in own.manifests
+    if owners := metadata.get("ownerReferences"):  # the owner decides, but a static pod has only its Node
+        is_static_pod = resource == "pods" and any(each["kind"] == "Node" for each in owners)
+        return is_static_pod and metadata["namespace"] != _SYSTEM
     entries = metadata.get("managedFields") or ()
     managers = {each.get("manager", "") for each in entries if each.get("subresource") != "status"}
     if not managers:
         return not _is_known_without_managers(resource, metadata)
-    if _is_of_own_chart(metadata):
+    if _release_of(metadata) in own.releases:
         managers = {each for each in managers if each.lower() != "helm"}
     return not all(_KAIROS.fullmatch(each) or _KUBERNETES.fullmatch(each) for each in managers)
 
@@ -113,11 +117,12 @@ def _is_known_without_managers(resource: str, metadata: Object) -> bool:
     return _KAIROS.fullmatch(owner) is not None
 
 
-def _is_of_own_chart(metadata: Object) -> bool:
-    """Return True for an object of a chart that k3s installs, and for the Secret with that chart's release."""
+def _release_of(metadata: Object) -> tuple[str, str] | None:
+    """Return the namespace and the name of the Helm release that an object belongs to, or that a Secret stores."""
     labels = metadata.get("labels") or {}
     annotations = metadata.get("annotations") or {}
     if labels.get("owner") == "helm":
-        return metadata.get("namespace") == _SYSTEM and labels.get("name") in _OWN_CHARTS
-    is_system = annotations.get("meta.helm.sh/release-namespace") == _SYSTEM
-    return is_system and annotations.get("meta.helm.sh/release-name") in _OWN_CHARTS
+        return metadata.get("namespace", ""), labels.get("name", "")
+    if name := annotations.get("meta.helm.sh/release-name"):
+        return annotations.get("meta.helm.sh/release-namespace", ""), name
+    return None

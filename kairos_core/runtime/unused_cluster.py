@@ -11,6 +11,7 @@ from kairos_core.cluster.election.paxos import Decision
 from kairos_core.cluster.generations import fencing, unused
 from kairos_core.cluster.generations.unused import Reports, Use
 from kairos_core.errors import EngineError, StoreError
+from kairos_core.interfaces import Engine
 from kairos_core.kubernetes.user_objects import UserObjects
 from kairos_core.ledger.buckets import CLUSTER_USE
 from kairos_core.model import EngineState
@@ -43,9 +44,10 @@ def _read_reports(driver: GossipDriver) -> Reports:
 class UnusedClusterDriver:
     """Moves this node out of a cluster that nobody has used. With one cluster, it sends no request."""
 
-    def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver) -> None:
+    def __init__(self, driver: GossipDriver, reconciler: ReconcilerDriver, engine: Engine | None) -> None:
         self._driver = driver
         self._reconciler = reconciler
+        self._engine = engine
         self._search_at = 0.0
 
     async def run(self) -> None:
@@ -120,12 +122,12 @@ class UnusedClusterDriver:
         """Return whether the cluster is in use, or None if this master cannot tell now."""
         if self._is_known_as_used(ours):
             return Use.USED
-        engine = self._reconciler.actions.local.engine
+        status = self._reconciler.actions.local.engine
         is_due = time.monotonic() >= self._search_at or self._destination(ours) is not None
-        if engine.state is not EngineState.READY or engine.kubeconfig is None or not is_due:
+        if self._engine is None or status.state is not EngineState.READY or status.kubeconfig is None or not is_due:
             return None
         try:
-            found = await UserObjects(engine.kubeconfig.get_secret_value(), "kairos").find()
+            found = await UserObjects(status.kubeconfig.get_secret_value(), "kairos").find(self._engine.add_ons)
         except (EngineError, KeyError, TypeError) as error:
             logger.debug("cannot tell whether the cluster is in use: %r", error)
             return None

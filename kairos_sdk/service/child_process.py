@@ -30,7 +30,7 @@ from kairos_sdk.service.environment import parse_environment
 from kairos_sdk.service.installed_files import under_root
 from kairos_sdk.service.log_parser import START_MARK
 from kairos_sdk.service.state_cache import parse_identity, process_identity
-from kairos_sdk.service.supervisor import Supervisor, read_tail, tail_command
+from kairos_sdk.service.supervisor import Supervisor, read_tail, search_log_file, tail_command
 
 BACK_OFF = (1.0, 2.0, 4.0, 8.0, 15.0, 30.0)
 """Seconds to wait before each successive restart; the last value applies to all further ones.
@@ -109,6 +109,9 @@ class ChildProcess(Supervisor):
 
     async def log(self, service: str) -> str:
         return await asyncio.to_thread(read_tail, self._log_file(service))
+
+    async def search_log(self, service: str, text: str) -> list[str]:
+        return await asyncio.to_thread(search_log_file, self._log_file(service), text)
 
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         return tail_command(self._log_file(service), lines, follow=follow)

@@ -17,7 +17,7 @@ from kairos_sdk.host.files import read_or_empty
 from kairos_sdk.service.definition import LOG_LIMIT, MARK, File, Home, Service, log_file
 from kairos_sdk.service.installed_files import under_root
 from kairos_sdk.service.state_cache import StateCache, file_version, process_identity
-from kairos_sdk.service.supervisor import Supervisor, read_tail, run_program, tail_command
+from kairos_sdk.service.supervisor import Supervisor, read_tail, run_program, search_log_file, tail_command
 
 _DAEMON = '''supervisor=supervise-daemon
 name={service}
@@ -159,6 +159,9 @@ class OpenRc(Supervisor):
 
     async def log(self, service: str) -> str:
         return await asyncio.to_thread(read_tail, under_root(self._root, log_file(service)))
+
+    async def search_log(self, service: str, text: str) -> list[str]:
+        return await asyncio.to_thread(search_log_file, under_root(self._root, log_file(service)), text)
 
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         return tail_command(under_root(self._root, log_file(service)), lines, follow=follow)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 from types import MappingProxyType
 
@@ -18,6 +19,9 @@ __all__ = ["Supervisor", "run_program"]
 
 LOG_TAIL = 64 * 1024
 """Bytes at the end of a log that are searched for an error. More finds older causes, but slows each status."""
+
+SEARCHED_LINES = 50_000
+"""Lines at the end of a journal that `search_log` reads. More reaches an older start, but takes longer."""
 
 
 class Supervisor(ABC):
@@ -82,6 +86,11 @@ class Supervisor(ABC):
     def log_command(self, service: str, lines: int, *, follow: bool) -> tuple[str, ...]:
         """Return the command that prints the end of the service's log. If `follow` is set, it prints new lines too."""
 
+    async def search_log(self, service: str, text: str) -> list[str]:
+        """Return the lines of the service's log that contain a text, the oldest first. Raises EngineError, OSError."""
+        _, output = await Command(self.log_command(service, SEARCHED_LINES, follow=False)).run()
+        return [line for line in output.split("\n") if text in line]
+
     async def exits(self, service: str) -> Exits:
         """Return the exits after which the service was started again automatically."""
         return Exits()
@@ -108,6 +117,15 @@ async def complete_program(
 def tail_command(path: Path, lines: int, *, follow: bool) -> tuple[str, ...]:
     """Return the command that prints the last lines of a file. `-F` keeps following a recreated or truncated file."""
     return ("tail", "-n", str(lines), *(["-F"] if follow else []), str(path))
+
+
+def search_log_file(path: Path, text: str) -> list[str]:
+    """Return the lines with a text in a log file and in its rotated copy, the oldest first. Blocks. Raises OSError."""
+    found: list[str] = []
+    for each in (path.with_name(f"{path.name}.1"), path):
+        with suppress(FileNotFoundError), each.open(errors="replace", newline="\n") as file:
+            found += (line.removesuffix("\n") for line in file if text in line)
+    return found
 
 
 def read_tail(path: Path, limit: int = LOG_TAIL) -> str:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from kairos_core import EngineError, Manifest, NodePlan
 from kairos_sdk.service.definition import File
 
-_DEPLOYED = "server/manifests"
+DEPLOYED = "server/manifests"
 _STATIC = "agent/pod-manifests"
 
 EMPTY = "# Emptied by Kairos: so k3s deletes what it deployed from here, which it would keep without the file.\n"
@@ -32,7 +32,7 @@ def manifest_files(
                 f"{manifest.name!r} is not a valid manifest name: k3s reads only *.yaml, *.yml and *.json files, "
                 "without subdirectories. Rename it in the network plugin that provides it."
             )
-        directory = _STATIC if manifest.static_pod else _DEPLOYED
+        directory = _STATIC if manifest.static_pod else DEPLOYED
         content = manifest.content_for(api_port, kubeconfig=kubeconfig)
         files.append(File(f"{data_directory}/{directory}/{manifest.name}", content))
     return tuple(files)
@@ -41,5 +41,5 @@ def manifest_files(
 def emptied_files(made: Iterable[str], wanted: Iterable[File], data_directory: str) -> tuple[File, ...]:
     """Return empty files that overwrite the obsolete auto-deploy manifests. Static pod files are deleted instead."""
     kept = {file.path for file in wanted}
-    directory = f"{data_directory}/{_DEPLOYED}/"
+    directory = f"{data_directory}/{DEPLOYED}/"
     return tuple(File(path, EMPTY) for path in made if path.startswith(directory) and path not in kept)

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 
 from kairos_core.system.files import is_present
+from kairos_engine_k3s.packaged_manifests import remove_packaged_manifests
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.host.data_directory import DataDirectory
 from kairos_sdk.service.installed_files import Disk
@@ -38,6 +39,7 @@ class ServerDirectory:
 
     def __init__(self, disk: Disk, data_directory: str, snapshots: str = "") -> None:
         self.disk = disk
+        self._data_directory = data_directory
         self.path = disk.path(f"{data_directory}/server")
         # k3s resolves a relative path in this directory.
         kept = [disk.path(name) if name.startswith("/") else self.path / name for name in (*_USERS, snapshots)]
@@ -83,6 +85,7 @@ class ServerDirectory:
 
     def _begin(self, needed: Sequence[str]) -> None:
         self.content.begin_replacement()
+        remove_packaged_manifests(self.disk, self._data_directory)  # the new data may be from an older k3s
         for path in map(self.disk.path, needed):
             if (
                 path.is_relative_to(self.path)

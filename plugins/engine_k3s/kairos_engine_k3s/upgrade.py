@@ -12,9 +12,11 @@ from pathlib import Path
 
 from kairos_core import EngineError, ReleaseFile
 from kairos_core.interfaces.upgrade import MirrorScope
+from kairos_core.version import version_numbers
 from kairos_engine_k3s.airgap import further_images_in, images_in, is_intact, program_in
 from kairos_engine_k3s.binary import find_program, program_version
 from kairos_engine_k3s.launch import IMPORTS, VERSION_SETTING
+from kairos_engine_k3s.packaged_manifests import remove_packaged_manifests
 from kairos_engine_k3s.release import (
     CHANNELS,
     FIRST_BUILD,
@@ -26,6 +28,7 @@ from kairos_engine_k3s.release import (
     parse_version,
     version_problem,
 )
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.errors import disk_errors
 from kairos_sdk.service.definition import Home
@@ -95,6 +98,14 @@ class K3sUpgrader(BinaryUpgrader):
             ReleaseFile(name="k3s", path=f"{version}/{assets.program}", checksums=sums),
             ReleaseFile(name="images.tar.zst", path=f"{version}/{assets.images[0]}", checksums=sums, is_images=True),
         )
+
+    async def switch(self, version: str) -> None:
+        installed = await self._working_version()
+        await super().switch(version)
+        data = self.disk.state().data_directory
+        if data and version_numbers(version)[:2] < version_numbers(installed)[:2]:
+            with datastore_errors(f"remove the manifests of k3s {installed}"):
+                await finish_in_thread(remove_packaged_manifests, self.disk, data)
 
     def has_copied_images(self) -> bool:
         return bool(self._given_archive()) or super().has_copied_images()

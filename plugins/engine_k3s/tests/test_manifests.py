@@ -21,6 +21,7 @@ from kairos_testing.machines import begun, joined
 
 Make = Callable[[str], Any]  # a Machine of conftest.py
 VIP = Manifest("kubevip.yaml", "kind: DaemonSet\nmetadata: {name: vip, namespace: kube-system}\n")
+OF_K3S = ("HelmChart/", "ClusterRoleBinding//kube-apiserver-")
 DEPLOYED = ["DaemonSet/kube-system/vip"]
 MANIFESTS, PODS = "var/lib/rancher/k3s/server/manifests", "var/lib/rancher/k3s/agent/pod-manifests"
 
@@ -62,11 +63,11 @@ def plan(machine: Any, *manifests: Manifest, role: Role = Role.CLUSTER_INIT, joi
 
 
 async def become(machine: Any, expected: list[str]) -> None:
-    """Wait until the cluster's k3s AddOn resources own the given Kubernetes objects."""
+    """Wait until the cluster's k3s AddOn resources own the given Kubernetes objects, besides k3s' own."""
     program = str(machine.root / "usr/local/bin/k3s")
     for _ in range(100):
         _, found = await run_program(program, "kubectl", "get", "--raw", "/stand-in/objects")
-        if json.loads(found) == expected:
+        if [each for each in json.loads(found) if not each.startswith(OF_K3S)] == expected:
             return
         await asyncio.sleep(0.1)
     raise AssertionError(f"the cluster has {found.strip()}, not {expected}")

@@ -39,6 +39,7 @@ class _Controller(Server):
     Unlike k3s, it writes k0s's files, and keeps an etcd member when that member's node is deleted.
     """
 
+    HAS_ADD_ONS = False
     MEMBERS_ARE_NODES = False
     HAS_PASSWORD_FILE = False
     HAS_LOG_OF_K3S = False

@@ -22,7 +22,7 @@ from kairos_testing.k3s.authority import is_current, issue, new_authority
 from kairos_testing.k3s.containerd import write_containerd_config
 from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
-from kairos_testing.k3s.deploy import Deployer, write_charts
+from kairos_testing.k3s.deploy import Deployer, write_charts, write_manifests
 from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files, rotate_keys
 from kairos_testing.k3s.etcd import EtcdPort, client_address, member_name, peer_url
 from kairos_testing.k3s.flags import Options
@@ -61,6 +61,9 @@ class Server:
 
     MEMBERS_ARE_NODES = True
     """Whether deleting a node removes its etcd member, as in k3s. The server rejoins at its next start."""
+
+    HAS_ADD_ONS = True
+    """Whether a start writes the manifests and charts of k3s."""
 
     HAS_PASSWORD_FILE = True
     """Whether the server keeps `cred/passwd`, and compares it with the datastore."""
@@ -130,8 +133,11 @@ class Server:
             threading.Thread(target=self._replicate, args=(api, stop), daemon=True).start()
         if api.is_member:
             self._write_credentials()
-            write_charts(self._directory / "static")
-            deployer = Deployer(self._store, self._directory / "manifests")
+            disabled = self._options.values("disable")
+            if self.HAS_ADD_ONS:
+                write_charts(self._directory / "static")
+                write_manifests(self._directory / "manifests", disabled)
+            deployer = Deployer(self._store, self._directory / "manifests", disabled)
             threading.Thread(target=deployer.run, args=(stop,), daemon=True).start()
             self._be_node(api, stop)
         listener.shutdown()

@@ -275,9 +275,9 @@ class Store:
             return str(self._state["addons"].get(addon, {}).get("checksum", ""))
 
     def addons(self) -> list[str]:
-        """Return the names of the AddOns."""
+        """Return the names of the AddOns. A deleted one has no checksum."""
         with self._lock:
-            return sorted(self._state["addons"])
+            return sorted(name for name, addon in self._state["addons"].items() if addon["checksum"])
 
     def objects(self) -> list[str]:
         """Return the objects that AddOns own, each as KIND/NAMESPACE/NAME."""

@@ -19,6 +19,7 @@ from kairos_testing.kubernetes.images import BASE_IMAGES, PAUSE, base_files, ima
 from kairos_testing.lab import LabError, Machine
 
 ADDONS = {
+    "gateway-api-crd": ("klipper-helm",),
     "local-storage": ("local-path-provisioner", "busybox"),
     "metrics-server": ("metrics-server",),
     "servicelb": ("klipper-lb",),
