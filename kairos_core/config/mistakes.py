@@ -16,8 +16,11 @@ from kairos_core.yaml.tree import YamlNode
 REFERENCE_TUNNEL = "edgevpn0"
 
 _DISABLE = re.compile(r"(?<!\S)--disable[= ]([\w,.-]+)", re.ASCII)
-_COMPONENTS = ("coredns", "servicelb", "traefik", "local-storage", "metrics-server", "runtimes", "ccm")
-"""The names that k3s' flag --disable knows. Source: k3s, pkg/cli/cmds/stage.go."""
+_COMPONENTS = (
+    *("ccm", "coredns", "gateway-api-crd", "local-storage"),
+    *("metrics-server", "runtimes", "servicelb", "traefik"),
+)
+"""Names for k3s' flag --disable, only to find misspellings. Source: k3s, pkg/cli/cmds/stage.go."""
 _WITH_OWN_FLAG = ("cloud-controller", "helm-controller", "kube-proxy", "network-policy")
 _NODE_NAME = re.compile(r"""--node-name[= ]++["']?([^\s"']++)""")
 _INVALID_NAME = re.compile(r"[^A-Za-z0-9.-]|^[.-]|[.-]$|\.[.-]|-\.|^.{254}")

@@ -2,6 +2,8 @@
 
 from dataclasses import dataclass
 
+__all__ = ["AddOns"]
+
 
 @dataclass(frozen=True, slots=True)
 class AddOns:

@@ -98,12 +98,19 @@ _CONSEQUENCES = {
 
 _ADD_ONS = {
     "coredns": "CoreDNS, so pods resolve no names",
+    "gateway-api-crd": "the Helm release of the Gateway API, with its admission policy. The CRDs and your routes stay",
     "local-storage": "the StorageClass local-path and its provisioner. Existing volumes stay",
     "metrics-server": "metrics-server, which kubectl top and autoscalers need",
     "runtimes": "the RuntimeClasses of k3s",
     "servicelb": "the pods of its load balancer, so Services of that type become unreachable",
     "traefik": "the ingress controller Traefik and its CRDs, with all your IngressRoutes and Middlewares",
 }
+"""What users lose with an add-on. The plan is made on a computer that may have no k3s, so any other gets `_ADD_ON`."""
+
+_ADD_ON = (
+    "the manifest {}, all its objects, and what its Helm charts have installed. With a CRD, all your objects of that "
+    "kind are deleted"
+)
 
 _LATE_ENCRYPTION = {33: "v1.33.10+k3s1", 34: "v1.34.6+k3s1", 35: "v1.35.3+k3s1"}
 """The first releases that can encrypt an existing cluster. Source: docs.k3s.io, cli/secrets-encrypt."""
@@ -129,9 +136,7 @@ def flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: s
             yield _removal(name)
         elif name.startswith("--disable="):
             add_on = name.removeprefix("--disable=")
-            yield SettingChange(
-                name, Effect.BACKUP, f"k3s deletes {_ADD_ONS.get(add_on, 'the objects of that manifest')}"
-            )
+            yield SettingChange(name, Effect.BACKUP, f"k3s deletes {_ADD_ONS.get(add_on, _ADD_ON.format(add_on))}")
         else:  # nobody knows what a flag of a later k3s does to the data
             yield SettingChange(name, effect_of(name) or Effect.BACKUP, _CONSEQUENCES.get(name, ""))
 

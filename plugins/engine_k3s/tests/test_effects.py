@@ -54,6 +54,8 @@ def test_the_flags_that_masters_must_share_have_more_than_a_local_effect() -> No
         (["--disable-kube-proxy"], [], Effect.RESTART_ALL, ""),
         ([], ["--kube-apiserver-arg=tls-min-version=VersionTLS13"], Effect.RESTART_ALL, ""),
         (["--disable=servicelb"], ["--disable=servicelb,traefik"], Effect.BACKUP, "IngressRoutes"),
+        ([], ["--disable=gateway-api-crd"], Effect.BACKUP, "deletes the Helm release of the Gateway API"),
+        ([], ["--disable=mesh"], Effect.BACKUP, "deletes the manifest mesh, all its objects"),
         ([], ["--flag-of-a-later-k3s"], Effect.BACKUP, ""),
         (["--misspelt"], [], Effect.RESTART, ""),
         ([], [ENCRYPTION], Effect.PROCEDURE, "all Secrets are rewritten"),
