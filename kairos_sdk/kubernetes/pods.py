@@ -110,7 +110,7 @@ def read_pod(item: Object) -> Pod:
         phase=item.get("status", {}).get("phase", "Pending"),
         has_sandbox=_conditions(item.get("status", {})).get("PodReadyToStartContainers", {}).get("status") == "True",
         is_terminating="deletionTimestamp" in metadata,
-        trouble=_trouble_of(item.get("status", {})),
+        trouble=trouble_of(item.get("status", {})),
         unix_created=datetime.fromisoformat(created).timestamp() if created else 0.0,
         restarts=sum(each.get("restartCount", 0) for each in item.get("status", {}).get("containerStatuses") or ()),
     )
@@ -199,7 +199,8 @@ def _conditions(status: Object) -> dict[str, Object]:
     return {each["type"]: each for each in status.get("conditions") or ()}
 
 
-def _trouble_of(status: Object) -> Trouble | None:
+def trouble_of(status: Object) -> Trouble | None:
+    """Return why the pod with this status is not ready, or None if it is."""
     conditions = _conditions(status)
     ready = conditions.get("Ready", {})
     scheduled = conditions.get("PodScheduled", {})

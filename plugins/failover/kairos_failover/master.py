@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from kairos_core import Finding, JobHost
 from kairos_failover.node_monitor import NodeMonitor
+from kairos_failover.service_lb import ServiceLb
 from kairos_failover.settings import FailoverSettings
 from kairos_failover.spreader import Spreader
 from kairos_failover.survey import Surveyor
@@ -17,6 +18,7 @@ class Master:
 
     def __init__(self, host: JobHost, settings: FailoverSettings) -> None:
         self._spreader = Spreader(host, is_on=settings.enable)
+        self._service_lb = ServiceLb(host, is_on=settings.enable)
         self._monitor = NodeMonitor(host, settings.after, is_on=settings.enable)
         self.surveyor = Surveyor(host, self._spreader.obstacles, is_on=settings.enable)
 
@@ -24,6 +26,7 @@ class Master:
         """Work until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._spreader.run())
+            tasks.create_task(self._service_lb.run())
             tasks.create_task(self._monitor.run())
             tasks.create_task(self.surveyor.run())
 

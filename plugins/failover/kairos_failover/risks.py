@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from kairos_core import Finding, Severity
 from kairos_core.model import Command, Remedy
 from kairos_sdk.findings import details_of
+from kairos_sdk.kubernetes.purposes import Purpose
 from kairos_sdk.text import clean
 
 CHECK = "machine loss"
@@ -28,13 +29,6 @@ class Backup(Enum):
     DOUBTFUL = auto()  # the plugin `volumes` reports a problem
     EXCLUDED = auto()
     UNSUPPORTED = auto()
-
-
-class Purpose(Enum):
-    """The job that a workload does for all applications."""
-
-    DNS = "DNS"
-    INGRESS = "the ingress controller"
 
 
 @dataclass(slots=True, kw_only=True)

@@ -18,7 +18,6 @@ from kairos_failover.risks import (
     CHECK,
     Backup,
     Cluster,
-    Purpose,
     Risk,
     Service,
     Volume,
@@ -32,6 +31,7 @@ from kairos_sdk.kubernetes.local_volumes import nodes_of
 from kairos_sdk.kubernetes.machines import read_nodes
 from kairos_sdk.kubernetes.opt_outs import is_opt_out
 from kairos_sdk.kubernetes.pods import Pod, read_pod
+from kairos_sdk.kubernetes.purposes import purpose_of
 from kairos_sdk.kubernetes.scheduling import may_run, needed_devices
 from kairos_sdk.kubernetes.tables import key_of
 
@@ -49,10 +49,6 @@ MAX_PODS = 5
 
 MAX_RULES = 8192
 """Characters of a pod's rules for nodes. Longer ones are not compared with every Node, since that blocks the agent."""
-
-_CONTROLLERS = ("traefik", "ingress-nginx", "rke2-ingress-nginx", "nginx-ingress", "kubernetes-ingress", "kong")
-"""The names that the charts of some ingress controllers give to their pods."""
-
 
 _BACKUP_DOUBTS = (
     *("volume-backups-off", "volume-backup-late", "volume-backup-damaged", "volume-no-copy"),
@@ -198,7 +194,8 @@ class _Survey:
             return
         workload = self.workloads.get((kind, pod.namespace, name))
         if workload is None:
-            workload = Workload(kind=kind, namespace=pod.namespace, name=name, purpose=_purpose_of(pod))
+            purpose = purpose_of(pod.namespace, pod.template.labels) if pod.owner else None
+            workload = Workload(kind=kind, namespace=pod.namespace, name=name, purpose=purpose)
             self.workloads[kind, pod.namespace, name] = workload
             devices = sorted(needed_devices(item["spec"]))
             others = self._other_places(item["spec"], devices)
@@ -243,16 +240,6 @@ class _Survey:
                 backup = Backup.UNSUPPORTED
             if len(nodes) == 1 and (machine := self._machines.get(min(nodes))):
                 self.volumes.append(Volume(claim, machine, backup))
-
-
-def _purpose_of(pod: Pod) -> Purpose | None:
-    labels = pod.template.labels
-    if pod.owner is None:
-        return None
-    if pod.namespace == NAMESPACE and labels.get("k8s-app") == "kube-dns":
-        return Purpose.DNS
-    is_controller = labels.get("app.kubernetes.io/component") != "default-backend"
-    return Purpose.INGRESS if is_controller and labels.get("app.kubernetes.io/name") in _CONTROLLERS else None
 
 
 def _is_ephemeral(claim: Object) -> bool:

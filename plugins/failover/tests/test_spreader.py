@@ -6,7 +6,7 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from kairos_failover import spreader
+from kairos_failover import spreader, stop_delay
 from kairos_failover.connection import OWNER
 from kairos_failover.placement import preference_patch, prefers_workers
 from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
@@ -242,11 +242,11 @@ async def test_nothing_is_evicted_unless_both_nodes_take_pods(cluster, nodes):
     assert await cluster.pods() == ["a", "b"]
 
 
-@pytest.mark.parametrize("case", ["not ready", "rollout", "offline", "off", "spread"])
+@pytest.mark.parametrize("case", ["not ready", "rollout", "offline", "maintenance", "off", "spread"])
 async def test_nothing_is_evicted_at_a_bad_time(cluster, case):
     present = deployment(replicas=2)
     present["status"]["updatedReplicas"] -= case == "rollout"
-    cluster.host.others = [replace(TWO, alive=case != "offline")]
+    cluster.host.others = [replace(TWO, alive=case != "offline", is_in_maintenance=case == "maintenance")]
     cluster.spreader.is_on = case != "off"
     first = pod("a", on="n2" if case == "spread" else "n1", ready=str(case != "not ready"))
     await cluster.create(present, first, pod("b"))
@@ -373,3 +373,71 @@ async def test_a_pod_returns_to_the_master_when_no_worker_is_ready(home):
 async def test_the_count_of_a_coredns_from_the_users_chart_is_left_alone(cluster):
     await cluster.create(deployment(managers=["helm"]))
     assert await cluster.settle() == 1
+
+
+def installed(name="coredns", manager="deploy@n1", container=None, **pod):
+    """Return a Deployment whose container has a field manager."""
+    made = deployment(name, managers=[manager], containers=[{"name": name, "image": "1", **(container or {})}], **pod)
+    fields = {"f:spec": {"f:template": {"f:spec": {"f:containers": {}}}}}
+    made["metadata"]["managedFields"].append({"manager": manager, "fieldsV1": fields})
+    return made
+
+
+async def hook_of(cluster, name="coredns"):
+    [container] = (await cluster.api.get(DEPLOYMENT, SYSTEM, name))["spec"]["template"]["spec"]["containers"]
+    return container.get("lifecycle", {}).get("preStop")
+
+
+@pytest.mark.parametrize(("name", "manager"), [("coredns", "deploy@n1"), ("traefik", "helm")])
+async def test_the_pods_of_k3s_serve_for_a_while_after_their_deletion_unless_failover_is_off(cluster, name, manager):
+    await cluster.create(installed(name, manager), chart())
+    await cluster.settle(name)
+    assert await hook_of(cluster, name) == {"sleep": {"seconds": stop_delay.SECONDS}}
+    assert await cluster.settle(name) == 2
+    cluster.spreader.is_on = False
+    await cluster.settle(name)
+    assert await hook_of(cluster, name) is None
+
+
+async def test_the_only_pod_of_dns_gets_its_hook_without_a_gap(cluster):
+    cluster.nodes.pop()
+    await cluster.create(installed())
+    await cluster.settle()
+    assert await hook_of(cluster)
+    strategy = (await cluster.api.get(DEPLOYMENT, SYSTEM, "coredns"))["spec"]["strategy"]
+    assert strategy == {"rollingUpdate": {"maxUnavailable": 0}}
+
+
+@pytest.mark.parametrize("is_on", [True, False])
+@pytest.mark.parametrize("seconds", [3, stop_delay.SECONDS])
+async def test_a_users_own_hook_stays(cluster, is_on, seconds):
+    cluster.spreader.is_on = is_on
+    await cluster.create(installed(container={"lifecycle": {"preStop": {"sleep": {"seconds": seconds}}}}))
+    await cluster.settle()
+    assert await hook_of(cluster) == {"sleep": {"seconds": seconds}}
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"manager": "kubeadm"}, {"manager": "helm"}, {"hostNetwork": True}, {"terminationGracePeriodSeconds": 10}],
+)
+async def test_other_pods_get_no_hook(cluster, changes):
+    await cluster.create(installed(**changes))
+    await cluster.settle()
+    assert await hook_of(cluster) is None
+
+
+async def test_no_hook_is_added_while_a_kubelet_does_not_know_it(cluster):
+    cluster.nodes[1]["status"]["nodeInfo"]["kubeletVersion"] = "v1.29.9+k3s1"
+    await cluster.create(installed())
+    assert await cluster.settle() == 2
+    assert await hook_of(cluster) is None
+
+
+async def test_upgrades_in_a_row_do_not_make_the_master_give_up(cluster):
+    await cluster.create(installed())
+    for version in range(MAX_ATTEMPTS + 1):
+        await cluster.api.patch(DEPLOYMENT, SYSTEM, "coredns", installed(container={"image": str(version)}))
+        await cluster.settle(seconds=2)
+        assert await cluster.settle(seconds=2) == 2
+        assert await hook_of(cluster)
