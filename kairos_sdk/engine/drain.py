@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Any
 from kairos_core.cluster.joining.node_name import NODE_NAME
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.objects import Object
+from kairos_sdk.engine.last_pods import LastPods, selector_without
 from kairos_sdk.kubernetes.drain_obstacles import is_drained, is_stopping
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.service.supervisor import complete_program
@@ -118,13 +119,13 @@ class Kubectl:
     async def node_addresses(self) -> set[str]:
         """Return the internal addresses of all nodes. Raises EngineError."""
         try:
-            return {address for node in await self._list("nodes") for address in _parse(node).addresses}
+            return {address for node in await self.items("nodes") for address in _parse(node).addresses}
         except KeyError, TypeError, AttributeError:
             raise EngineError("cannot list the nodes: the response is not a list of Nodes") from None
 
     async def pods_on(self, node_name: str) -> list[Object]:
         """Return the pods that a drain of this node stops. Raises EngineError."""
-        pods = await self._list("pods", f"--field-selector=spec.nodeName={node_name}")
+        pods = await self.items("pods", f"--field-selector=spec.nodeName={node_name}")
         try:
             return list(filter(is_drained, pods))
         except KeyError, TypeError, AttributeError:
@@ -132,9 +133,10 @@ class Kubectl:
 
     async def budgets(self) -> list[Object]:
         """Return all PodDisruptionBudgets. Raises EngineError."""
-        return await self._list("poddisruptionbudgets")
+        return await self.items("poddisruptionbudgets")
 
-    async def _list(self, resource: str, *flags: str) -> list[Object]:
+    async def items(self, resource: str, *flags: str) -> list[Object]:
+        """Return the objects that `kubectl get` lists in all namespaces. Raises EngineError."""
         code, output, errors = await self._run("get", resource, "--all-namespaces", *flags, "--output=json")
         if code:
             raise EngineError(f"cannot list the {resource}: {complaint(errors)}")
@@ -172,32 +174,42 @@ class Kubectl:
     async def drain_labelled(self, name: str, label: str) -> None:
         """Drain a node for maintenance, and add the given label unless the node was already cordoned.
 
-        It waits for as long as the grace periods of the pods require. Raises EngineError.
+        It waits for as long as the grace periods of the pods require. The last ready pod of DNS or of the ingress
+        controller stays, if no replacement starts on another node. Raises EngineError.
         """
         node = await self.node(name)
         if node is None:
             return
         if not node.is_cordoned:
             await self._patch(node.name, {"metadata": {"labels": {label: "true"}}, "spec": {"unschedulable": True}})
-        if failure := await self._evict_and_wait(node):
+        kept = await self._replace_last_pods(node)
+        if failure := await self._evict_and_wait(node, kept):
             advice = f"See: kubectl get pods -A --field-selector spec.nodeName={node.name}"
             if failure.is_budget:
                 advice = "To stop such pods anyway: kairos rollout resume --ignore-budgets"
             raise EngineError(f"{node.name} cannot be drained: {failure.reason}. {advice}")
 
-    async def _evict_and_wait(self, node: ClusterNode) -> _Failure | None:
+    async def _replace_last_pods(self, node: ClusterNode) -> list[Object]:
+        """Return the last ready pods of DNS and of the ingress controller that have got no replacement."""
+        if node.is_silent:
+            return []
+        return await LastPods(self.items, self._change).replace(await self.pods_on(node.name))
+
+    async def _evict_and_wait(self, node: ClusterNode, kept: Sequence[Object]) -> _Failure | None:
         """Run `kubectl drain`, and give the remaining pods their grace periods. Return None on success."""
-        if (failure := await self._evict(node)) is None:
+        if (failure := await self._evict(node, kept)) is None:
             return None
         try:
-            pods = await self.pods_on(node.name)
+            pods = [pod for pod in await self.pods_on(node.name) if key_of(pod) not in map(key_of, kept)]
         except EngineError:
             return failure
         if not pods:  # the last one has only just gone, or no pod was the cause
-            return await self._evict(node)
-        return await self._wait_for(pods, node, failure)
+            return await self._evict(node, kept)
+        return await self._wait_for(pods, node, kept, failure)
 
-    async def _wait_for(self, pods: list[Object], node: ClusterNode, failure: _Failure | None) -> _Failure | None:
+    async def _wait_for(
+        self, pods: list[Object], node: ClusterNode, kept: Sequence[Object], failure: _Failure | None
+    ) -> _Failure | None:
         """Repeat a failed drain while one of these pods is stopping, and once more after one has gone.
 
         That further run lets a budget allow the next eviction, once the replacement is ready. Newer pods do not count,
@@ -208,7 +220,7 @@ class Kubectl:
             if await self._is_silent(node.name):
                 return _Failure("its kubelet has stopped reporting")
             await asyncio.sleep(RETRY_PAUSE)
-            if (failure := await self._evict(node)) is None:
+            if (failure := await self._evict(node, kept)) is None:
                 return None
             awaited = {pod["metadata"]["uid"] for pod in pods}
             with suppress(EngineError):  # the known grace periods still limit the wait
@@ -227,6 +239,7 @@ class Kubectl:
 
     async def uncordon(self, name: str, label: str) -> None:
         """Make a node schedulable again, and remove the label that `drain_labelled` has set. Raises EngineError."""
+        await LastPods(self.items, self._change).give_back(name)
         await self._patch(name, {"metadata": {"labels": {label: None}}, "spec": {"unschedulable": None}})
 
     async def _patch(self, name: str, patch: object) -> None:
@@ -234,7 +247,13 @@ class Kubectl:
         if code and "(NotFound)" not in errors:
             raise EngineError(f"cannot cordon or uncordon the node {name}: {complaint(errors)}")
 
+    async def _change(self, *arguments: str) -> None:
+        code, _, errors = await self._run(*arguments)
+        if code and "(NotFound)" not in errors:
+            raise EngineError(f"kubectl {' '.join(arguments[:3])} has failed: {complaint(errors)}")
+
     async def _drain(self, node: ClusterNode) -> None:
+        await self._replace_last_pods(node)  # the node goes for good, so no pod can stay
         kubectl = replace(self, ignore_budgets=True) if node.is_silent else self
         if (failure := await kubectl._evict(node)) is None:
             return
@@ -251,12 +270,14 @@ class Kubectl:
             return next((pod for pod in await self.pods_on(node.name) if is_stopping(pod, time.time())), None)
         return None
 
-    async def _evict(self, node: ClusterNode) -> _Failure | None:
-        """Run `kubectl drain` once. Return None on success."""
+    async def _evict(self, node: ClusterNode, kept: Sequence[Object] = ()) -> _Failure | None:
+        """Run `kubectl drain` once, for all pods but the `kept` ones. Return None on success."""
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
             flags += ["--grace-period=1", "--skip-wait-for-delete-timeout=1"]
+        if kept:
+            flags.append(f"--pod-selector={selector_without(kept)}")
         if self.ignore_budgets:
             flags.append("--disable-eviction")
         try:

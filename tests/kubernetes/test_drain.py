@@ -28,6 +28,8 @@ There are pending nodes to be drained:
 error: error when evicting pods/"web-1" -n "shop": global timeout reached: 2m0s
 """
 
+NO_PODS = """case "$*" in *"get pods"*) echo '{"items": []}'; exit;; esac"""
+
 
 class FakeKubectl:
     """A fake kubectl that prints a given answer and records its arguments."""
@@ -41,7 +43,7 @@ class FakeKubectl:
         (self._path.parent / "output").write_text(output)
         (self._path.parent / "errors").write_text(errors)
         self._path.write_text(
-            f'#!/bin/sh\nprintf "%s\\n" "$*" >> {self._log}\ncat {self._path.parent}/output\n'
+            f'#!/bin/sh\nprintf "%s\\n" "$*" >> {self._log}\n{NO_PODS}\ncat {self._path.parent}/output\n'
             f"cat {self._path.parent}/errors >&2\nexit {code}\n"
         )
         self._path.chmod(0o755)
@@ -87,7 +89,7 @@ async def test_a_drain_continues_if_each_of_its_commands_meets_an_election_of_et
     fails_every_other_time = f'rm "$0" && exec "$@"; touch "$0"; echo Error from server: etcdserver: {error} >&2; false'
     command = ("sh", "-c", fails_every_other_time, str(tmp_path / "failed"), *program.answers(node_text()).command)
     await Kubectl(command).drain_labelled("a", "label")
-    assert [each.split()[1] for each in program.runs] == ["get", "patch", "drain"]
+    assert [each.split()[1] for each in program.runs] == ["get", "patch", "get", "drain"]
 
 
 async def test_an_etcd_that_elects_no_leader_is_reported(program: FakeKubectl, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -121,7 +123,7 @@ async def test_an_unreachable_cluster_is_an_error_with_the_kubectl_message(progr
 
 async def test_a_drain_evicts_pods_and_respects_disruption_budgets(program: FakeKubectl) -> None:
     await program.answers().drain(ClusterNode("a"))
-    assert program.runs == [
+    assert program.runs[1:] == [
         "--kubeconfig=admin drain a --ignore-daemonsets --delete-emptydir-data --force --timeout=120s"
     ]
 
@@ -142,7 +144,7 @@ async def test_a_drain_stops_waiting_when_the_node_becomes_unreachable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kairos_sdk.engine.drain.LOOK_FOR_SILENCE", 0.01)
-    script = f"""case "$*" in
+    script = f"""{NO_PODS}; case "$*" in
         get*) echo '{node_text("Unknown")}';;
         *--skip-wait-for-delete-timeout*--disable-eviction) touch {tmp_path}/drained;;
         *) exec sleep 600;;

@@ -84,7 +84,7 @@ async def encrypt_three_masters(lab):
     said = await cluster.apply({"args": [ENCRYPTION]})
 
     assert "take a backup" in said
-    assert "The API stays available" in said
+    assert "The other masters keep serving the API. Connections to a restarting master are reset." in said
     [key] = set(map(key_of, cluster.nodes))
     assert "aescbc" in key
     assert "unreadable" in await cluster.apply({"args": [f"{ENCRYPTION}=false"]}, code=1)

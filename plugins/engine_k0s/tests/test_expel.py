@@ -52,6 +52,7 @@ class Controller:
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text(
             f'#!/bin/sh\nprintf "%s\\n" "$*" >> {self.root}/runs\n'
+            """case "$*" in *" get pods "*) exec echo '{"items": []}';; esac\n"""
             f'case "$*" in *" get "*) cat {self.root}/node;; *" drain "*) {drain};; '
             f"*member-list*) {list or f'cat {self.root}/members'};; esac\n"
         )
@@ -82,6 +83,7 @@ async def test_a_controller_is_drained_and_removed_from_etcd_before_deletion(con
     await controller.answer("node-a").expel("node-a")
     assert controller.runs == [
         "kubectl get node node-a",
+        "kubectl get pods --all-namespaces --field-selector=spec.nodeName=node-a",
         "kubectl drain node-a",
         "etcd member-list",
         "kubectl delete controlnode.autopilot.k0sproject.io host-1",
@@ -104,7 +106,7 @@ async def test_a_controller_without_a_kubelet_is_removed_only_from_etcd(controll
 
 async def test_removing_a_node_without_an_etcd_member_leaves_etcd_unchanged(controller: Controller) -> None:
     await controller.answer("node-a", address="10.1.0.9").expel("node-a")
-    assert controller.runs[2:-1] == ["etcd member-list", "kubectl delete node node-a"]
+    assert controller.runs[3:-1] == ["etcd member-list", "kubectl delete node node-a"]
 
 
 async def test_removing_a_nonexistent_node_deletes_only_its_join_tokens(controller: Controller) -> None:
@@ -118,6 +120,7 @@ async def test_a_node_that_cannot_be_drained_keeps_its_etcd_member(controller: C
         await controller.answer("node-a", drain="echo error: no >&2; exit 1").expel("node-a")
     assert controller.runs == [
         "kubectl get node node-a",
+        "kubectl get pods --all-namespaces --field-selector=spec.nodeName=node-a",
         "kubectl drain node-a",
         "kubectl get pods --all-namespaces --field-selector=spec.nodeName=node-a",
     ]

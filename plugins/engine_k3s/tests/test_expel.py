@@ -53,6 +53,7 @@ class Server:
         (self.root / "node").write_text(json.dumps(node) if node else "")
         program.write_text(
             f'#!/bin/sh\nshift 2\nprintf "%s\\n" "$*" >> {self.root}/runs\n'
+            """test "$2" != pods || exec echo '{"items": []}'\n"""
             f"case $1 in get) cat {self.root}/node;; drain) {drain};; delete) {delete};; patch) {patch};; esac\n"
         )
         program.chmod(0o755)
@@ -71,6 +72,7 @@ async def test_a_node_can_be_removed_before_the_engine_is_configured(server: Ser
     await K3sEngine(root=server.root).expel("worker")
     assert server.verbs == [
         "get node worker --ignore-not-found --output=json",
+        "get pods --all-namespaces --field-selector=spec.nodeName=worker",
         "drain worker --ignore-daemonsets --delete-emptydir-data --force",
         "delete node worker --ignore-not-found --wait=true",
     ]
@@ -119,7 +121,7 @@ async def test_a_deletion_does_not_wait_for_the_leader_once_the_member_is_gone(s
     wait = f"until test -e {released}; do sleep 0.05; done"
     server.answer(node_at("a", "10.0.0.9"), delete=wait, patch=f": >{released}")
     await removal.remove_node(await K3sEngine(root=server.root).drainer(), Members("b-6c27000d"), "a")
-    assert [verb.split()[0] for verb in server.verbs[:4]] == ["get", "drain", "delete", "patch"]
+    assert [verb.split()[0] for verb in server.verbs[:5]] == ["get", "get", "drain", "delete", "patch"]
 
 
 async def test_removing_a_missing_node_does_nothing(server: Server) -> None:
@@ -132,7 +134,7 @@ async def test_a_node_that_cannot_be_drained_is_not_deleted(server: Server) -> N
     server.answer(NODE, drain="echo error: no >&2; exit 1")
     with pytest.raises(EngineError, match="worker cannot be drained: no"):
         await K3sEngine(root=server.root).expel("worker")
-    assert [verb.split()[0] for verb in server.verbs] == ["get", "drain", "get"]
+    assert [verb.split()[0] for verb in server.verbs] == ["get", "get", "drain", "get"]
 
 
 async def test_a_k3s_agent_cannot_remove_a_node(server: Server) -> None:

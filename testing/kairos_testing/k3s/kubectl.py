@@ -1,4 +1,4 @@
-"""A fake kubectl for tests, with get, create, label, annotate, drain and delete. It rejects other flags than its own.
+"""A fake kubectl for tests, with get, create, label, annotate, patch, drain and delete. It rejects unknown flags.
 
 No pods run, so drain simulates some: each node has one of a DaemonSet, one with an emptyDir and an unmanaged one.
 `get pods --all-namespaces --field-selector spec.nodeName=NODE` lists them too.
@@ -18,6 +18,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlencode
 
 import yaml
 
@@ -32,6 +33,12 @@ NODES = ("node", "nodes", "no")
 
 _OBJECTS = {word: kind for kind, (_, plural) in KINDS.items() if kind != "Node" for word in (kind.lower(), plural)}
 _OBJECTS |= {"pv": "PersistentVolume", "pvc": "PersistentVolumeClaim"}
+_LISTS = {
+    "deployments": "apps/v1/Deployment",
+    "persistentvolumes": "PersistentVolume",
+    "poddisruptionbudgets": "policy/v1/PodDisruptionBudget",
+    "pods": "Pod",
+}
 _SHORT = {"o": "output", "n": "namespace", "f": "filename"}
 _EVERYWHERE = {"namespace": "value", "kubeconfig": "value", "request-timeout": "time"}
 _FLAGS = {
@@ -47,6 +54,7 @@ _FLAGS = {
         **dict.fromkeys(("ignore-daemonsets", "delete-emptydir-data", "force", "disable-eviction"), "switch"),
         **dict.fromkeys(("grace-period", "skip-wait-for-delete-timeout"), "number"),
         "timeout": "time",
+        "pod-selector": "value",
     },
 }
 _KINDS = {"value": r"(?s).*", "switch": "true|false", "time": r"(\d+(ms|s|m|h))+|0", "number": r"-?\d+"}
@@ -146,8 +154,10 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa:
             label = line.flags.get("selector")
             nodes["items"] = [node for node in nodes["items"] if not label or label in node["metadata"]["labels"]]
             _print_nodes(nodes, line.flags.get("output", ""))
-        case ["get", "poddisruptionbudgets"] if line.is_on("all-namespaces"):
-            print(cluster.ask("GET", path_of("policy/v1/PodDisruptionBudget")))
+        case ["get", resource] if resource in _LISTS and line.is_on("all-namespaces"):
+            _list(line, cluster, _LISTS[resource])
+        case ["patch", "pod", name] if line.flags.get("type") == "merge":
+            cluster.ask("PATCH", path_of("Pod", line.namespace_of("Pod"), name), json.loads(line.flags["patch"]))
         case ["patch", kind, name] if kind in NODES and line.flags.get("type") == "merge":
             cluster.ask("PATCH", f"/api/v1/nodes/{name}", json.loads(line.flags["patch"]))
         case ["get", kind, name] if kind in NODES:
@@ -171,8 +181,8 @@ def _run(line: _Line, cluster: Cluster, others: Sequence[str]) -> None:  # noqa:
             _create(line, cluster)
         case ["create", "namespace", name]:
             cluster.ask("POST", path_of("Namespace", ""), {"kind": "Namespace", "metadata": {"name": name}})
-        case ["uncordon", name]:
-            cluster.ask("PATCH", f"/api/v1/nodes/{name}", {"spec": {"unschedulable": None}})
+        case ["cordon" | "uncordon" as verb, name]:
+            cluster.ask("PATCH", f"/api/v1/nodes/{name}", {"spec": {"unschedulable": verb == "cordon" or None}})
         case ["drain", name]:
             _drain(line, cluster, name)
         case ["get" | "delete", kind, *_] if kind not in NODES:
@@ -189,15 +199,22 @@ def _create(line: _Line, cluster: Cluster) -> None:
         cluster.ask("POST", path_of(new["kind"], namespace), new)
 
 
+def _list(line: _Line, cluster: Cluster, kind: str) -> None:
+    labels = line.flags.get("selector", "")
+    fields = line.flags.get("field-selector", "")
+    query = urlencode({"labelSelector": labels, "fieldSelector": fields})
+    items = json.loads(cluster.ask("GET", f"{path_of(kind)}?{query}"))["items"]
+    if kind == "Pod" and fields and not labels:
+        items += _simulated_pods()
+    print(json.dumps({"items": items}))
+
+
 def _act_on_object(line: _Line, cluster: Cluster) -> None:
     """Get, label, annotate or delete an object, and print it as JSON."""
     verb = line.words[0]
     kind = _OBJECTS[line.words[1]]
     path = path_of(kind, line.namespace_of(kind), *line.words[2:3])
-    if line.words == ["get", "pods"] and line.is_on("all-namespaces") and "field-selector" in line.flags:
-        stored = json.loads(cluster.ask("GET", f"{path_of('Pod')}?fieldSelector={line.flags['field-selector']}"))
-        print(json.dumps({"items": [*stored["items"], *_simulated_pods()]}))
-    elif verb in ("label", "annotate"):
+    if verb in ("label", "annotate"):
         terms = (word.partition("=") for word in line.words[3:])
         labels = {key.removesuffix("-"): value if equals else None for key, equals, value in terms}
         print(cluster.ask("PATCH", path, {"metadata": {"labels" if verb == "label" else "annotations": labels}}))

@@ -139,5 +139,5 @@ def _in_force(applied: Values, own: OwnValues) -> dict[str, Any]:
 
 def _api_pause(masters: int) -> str:
     if masters > 2:
-        return "The API stays available through the other masters."
+        return "The other masters keep serving the API. Connections to a restarting master are reset."
     return "The API pauses while a master restarts."

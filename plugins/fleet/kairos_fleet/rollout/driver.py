@@ -24,6 +24,7 @@ from kairos_fleet.rollout.health import wait_until_ready
 from kairos_fleet.rollout.kinds import Actions
 from kairos_fleet.rollout.order import Order, prefix, read_orders
 from kairos_fleet.rollout.rules import Need, Task, Work
+from kairos_fleet.rollout.starting_pods import wait_for_starting_pods
 from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
 from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findings, list_names, summarize
 from kairos_fleet.rollout.view import View, still_preparing
@@ -337,6 +338,8 @@ class Rollouts:
     async def _perform(self, task: Task, order: Order | None, view: View) -> Need | None:
         if task.work is Work.CORDON:
             self._has_cordons = False
+            if task.machines:
+                await wait_for_starting_pods(self._host)
             await cordons.cordon_only(self._host, view, task.machines, ignore_budgets=task.ignore_budgets)
         elif task.work is Work.BACKUP:
             if self._host.engine_state is not EngineState.READY:  # a busy master may miss a health check
@@ -360,7 +363,10 @@ class Rollouts:
             assert order is not None
             action = await self.actions.load(order.kind)
             methods = {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}
-            return await methods[task.work](order)
+            need = await methods[task.work](order)
+            if task.work is Work.APPLY:
+                await wait_for_starting_pods(self._host)
+            return need
         return None
 
     async def _wait_for_preparation(self, order: Order) -> None:
