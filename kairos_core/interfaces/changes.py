@@ -25,16 +25,18 @@ class SettingChange:
     """A changed setting, such as `--disable=traefik`. Neither text has a secret.
 
     `consequence` is a sentence without its full stop: what else happens, or why the change is refused and what to do.
+    A setting that `is_unknown` to the engine may do anything to the data, so it gets a backup besides its `effect`.
     """
 
     name: str
     effect: Effect
     consequence: str = ""
+    is_unknown: bool = False
 
     @property
     def needs_backup(self) -> bool:
         """True if the cluster is backed up before the change."""
-        return self.effect in (Effect.BACKUP, Effect.PROCEDURE)
+        return self.is_unknown or self.effect in (Effect.BACKUP, Effect.PROCEDURE)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

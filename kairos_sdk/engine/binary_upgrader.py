@@ -125,7 +125,7 @@ class BinaryUpgrader(Upgrader):
         return await self.version_of(self.programs[0], path) if path else None
 
     def is_from_os_image(self) -> bool:
-        program = self._os_program()
+        program = self.os_program()
         found = self.find(self.programs[0]) if program else None
         return bool(program and found and program.samefile(found))
 
@@ -151,10 +151,11 @@ class BinaryUpgrader(Upgrader):
     async def hidden_os_version(self) -> str:
         """Return the version in the OS image if an upgrade has installed a binary that hides it; otherwise ""."""
         name = self.programs[0]
-        program = self._os_program()
+        program = self.os_program()
         return await self.version_of(name, str(program)) if program and name in self._record().programs else ""
 
-    def _os_program(self) -> Path | None:
+    def os_program(self) -> Path | None:
+        """Return the main binary in the image of the Kairos OS, or None on another system."""
         program = self.disk.path(f"{_OS_BINARIES}/{self.programs[0]}")
         return program if is_kairos_os(self.disk.root) and is_present(program) else None
 
@@ -180,6 +181,7 @@ class BinaryUpgrader(Upgrader):
             await finish_in_thread(self._copy, version, files, await self._working_version())
         if not files or any(name in self.programs for name in files):
             await self._check_programs(version)
+            await self.check_settings(version, self.staged(version, self.programs[0]))
         if self.import_directory and (data := self.disk.state().data_directory):
             # The first master that is upgraded starts new system pods, also on the machines that still wait.
             with datastore_errors("provide the container images"):
@@ -198,6 +200,18 @@ class BinaryUpgrader(Upgrader):
                 raise EngineError(f"the new {name} does not run on this machine: {error}") from None
             if found != version:
                 raise EngineError(f"the new {name} has the version {found[:40]}, not {version}.")
+
+    def settings_problem(self, installed: str, version: str, program: Path) -> str:
+        """Return why the `program` of a newer version would not run with this machine's settings, or "". Blocks."""
+        return ""
+
+    async def check_settings(self, version: str, program: Path) -> None:
+        """Raise EngineError for a `settings_problem`. An older version passes: its restore brings its own settings."""
+        installed = await self._working_version()
+        if not is_older(installed, version):
+            return
+        if problem := await asyncio.to_thread(self.settings_problem, installed, version, program):
+            raise EngineError(f"this machine cannot run {version}: {problem}.")
 
     async def _refuse_foreign(self) -> None:
         await asyncio.to_thread(refuse_foreign, self.disk.root, Intent(self.engine))

@@ -33,6 +33,8 @@ async def use_os_version(upgrader: Upgrader | None) -> None:
     installed = await upgrader.installed() or hidden
     if problem := _step_problem(upgrader, installed, hidden):
         raise EngineError(f"cannot change from {installed} to the OS image's {hidden}: {problem}.")
+    if program := upgrader.os_program():
+        await upgrader.check_settings(hidden, program)
     await finish_in_thread(upgrader.remove)
 
 

@@ -20,14 +20,15 @@ OPERATOR = {"KAIROS_OPERATOR_KEY": KEY_FILE}
 
 
 class Cluster:
-    def __init__(self, lab, masters):
+    def __init__(self, lab, masters, version):
+        self.version = version
         self.lab = lab
         self.network = Network.new(masters, masters - 1, operator=True)
         self.nodes = []
 
     @classmethod
-    async def form(cls, lab, masters, workers=0):
-        cluster = cls(lab, masters)
+    async def form(cls, lab, masters, workers=0, version=VERSION):
+        cluster = cls(lab, masters, version)
         cluster.laptop = await lab.add("laptop")
         Agent(cluster.laptop).configure(cluster.config())
         cluster.laptop.path(KEY_FILE).write_text(cluster.network.operator_key)
@@ -43,7 +44,7 @@ class Cluster:
     async def add(self, count):
         for _ in range(count):
             node = Host(await self.lab.add(f"node-{len(self.nodes) + 1}"))
-            await FakeK3s().install(node.machine, VERSION)
+            await FakeK3s().install(node.machine, self.version)
             await node.install(self.config())
             self.nodes.append(node)
         agents = [Agent(each.machine) for each in self.nodes]

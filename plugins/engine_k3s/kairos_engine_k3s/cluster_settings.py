@@ -8,6 +8,7 @@ Source: docs.k3s.io, cli/server ("Critical Configuration Values"), and k3s-io/k3
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -23,11 +24,14 @@ from kairos_core.interfaces.cluster_settings import (
     files_in_option,
 )
 from kairos_core.system.files import is_present
-from kairos_engine_k3s.arguments import CRITICAL, SECRET, SWITCHES, parse_arguments
+from kairos_engine_k3s.arguments import SECRET, SWITCHES, parse_arguments
+from kairos_engine_k3s.binary import find_program, undefined_flags
 from kairos_engine_k3s.configuration import read_configuration
-from kairos_engine_k3s.effects import ENCRYPTION, FIXED, effect_of, flag_changes, setting_changes
+from kairos_engine_k3s.effects import flag_changes, setting_changes
+from kairos_engine_k3s.flags import FLANNEL_VARIABLES, Kind, flag_for_variable, flag_of
 from kairos_engine_k3s.launch import DATA_DIRECTORY, Launch
 from kairos_engine_k3s.settings import ServerSettings
+from kairos_sdk.datastore.operations import datastore_errors
 from kairos_sdk.service.arguments import Argument
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.nested_settings import shown_value
@@ -44,53 +48,7 @@ _WITHOUT_ENCRYPTION = (
 """With any of these flags, Kairos does not turn on the encryption of Secrets."""
 
 _ITEMS = ("disable", "tls-san")
-_LISTS = ("cluster-cidr", "cluster-dns", "service-cidr", "node-taint")
-_COMPONENTS = re.compile(r"(etcd|helm-controller|kube-(apiserver|scheduler|(cloud-)?controller(-manager)?))-arg")
-_OF_ONE_MACHINE = re.compile(
-    r"name|(.*-)?(address|hostname)|(listen|advertise|initial)-.*|(data|wal|cert)-dir|force-.*"
-)
-"""The options of components that describe one machine."""
-
-_SHARED = re.compile(
-    r"datastore-.*|etcd-s3.*|etcd-snapshot-(name|schedule-cron|retention|compress|reconcile-interval)|"
-    r"etcd-disable-snapshots|etcd-expose-metrics|default-local-storage-path|disable|disable-kube-proxy|helm-job-image|"
-    r"servicelb-namespace|service-node-port-range|system-default-registry|tls-san|tls-san-security"
-)
-"""k3s does not compare these flags between servers, but the cluster behaves differently without them."""
-
-_SCOPES = {
-    **dict.fromkeys((*FIXED, _DATABASE), SettingScope.CREATION),
-    "--kube-apiserver-arg=encryption-provider-config": SettingScope.PERMANENT,
-    ENCRYPTION: SettingScope.PERMANENT,
-    "--secrets-encryption-provider": SettingScope.PERMANENT,
-    "--kubelet-arg=node-labels": SettingScope.REGISTRATION,
-    "--kubelet-arg=register-with-taints": SettingScope.REGISTRATION,
-    "--node-taint": SettingScope.REGISTRATION,
-}
 _LASTING = (SettingScope.CREATION, SettingScope.PERMANENT)
-_DEFAULTS = {
-    "--cluster-cidr": "10.42.0.0/16",
-    "--cluster-dns": "10.43.0.10",
-    "--cluster-domain": "cluster.local",
-    "--egress-selector-mode": "agent",
-    "--flannel-backend": "vxlan",
-    "--secrets-encryption-provider": "aescbc",
-    "--service-cidr": "10.43.0.0/16",
-    "--service-node-port-range": "30000-32767",
-    "--servicelb-namespace": "kube-system",
-    "--tls-san-security": "true",
-}
-_VARIABLES = {variable: flag for flag, variable in SECRET.items()} | {
-    f"K3S_{flag.upper().replace('-', '_')}": flag
-    for flag in (
-        "data-dir",
-        "datastore-cafile",
-        "datastore-certfile",
-        "datastore-keyfile",
-        "system-default-registry",
-        "token-file",
-    )
-}
 _MADE_BY_K3S = re.compile(
     r".*/server/(tls/((client|server|serving|request-header|service|dynamic)[-.].*|(etcd|kube-[^/]*|temporary-certs)/.*)"
     r"|cred/(passwd|ipsec\.psk|encryption-(config|state)\.json"
@@ -106,6 +64,7 @@ class K3sClusterSettings(ClusterSettings):
         self._server = server
         self._inherited: dict[str, list[Argument]] = {}
         self._external_db = ""
+        self._skipped: dict[object, frozenset[str]] = {}  # by k3s' binary and the keys that it was asked about
 
     def use_database(self, endpoint: SecretStr | None) -> None:
         self._external_db = endpoint.get_secret_value() if endpoint else ""
@@ -114,7 +73,9 @@ class K3sClusterSettings(ClusterSettings):
         return name == _DATABASE
 
     def own(self) -> Sequence[ClusterSetting]:
-        found = self._settings(self._own(read_configuration(self._disk, self._server().in_force)), Role.MASTER)
+        configured = read_configuration(self._disk, self._server().in_force)
+        skipped = self._skipped_keys(configured)
+        found = self._settings(self._own([each for each in configured if each.name not in skipped]), Role.MASTER)
         return [each for each in found if each.scope is not SettingScope.REGISTRATION]
 
     def for_new_cluster(self) -> Sequence[ClusterSetting]:
@@ -147,18 +108,18 @@ class K3sClusterSettings(ClusterSettings):
         if change.is_master:
             inherited = {name: shown for name, shown in change.shared.items() if name not in before}
             before = inherited | before
-            lasting = {name: value for name, value in before.items() if _scope(name) in _LASTING}
+            lasting = {name: value for name, value in before.items() if flag_of(name).scope in _LASTING}
             after = inherited | lasting | after
         return [*_flag_changes(before, after, change.version), *setting_changes(change)]
 
     def is_read_by_workers(self, name: str) -> bool:
-        return effect_of(name) is Effect.RESTART_ALL
+        return flag_of(name).effect is Effect.RESTART_ALL
 
     def inherit(self, values: Mapping[str, SecretStr]) -> None:
         self._inherited = {
             name: _by_name(_parsed([values[name].get_secret_value()])).get(name, [])
             for name in sorted(values)
-            if _scope(name) not in (None, SettingScope.REGISTRATION)
+            if flag_of(name).scope not in (None, SettingScope.REGISTRATION)
         }
 
     def show(self, name: str, value: SecretStr) -> str | None:
@@ -184,6 +145,22 @@ class K3sClusterSettings(ClusterSettings):
         inherited = () if _DATABASE in self._own(configured) else self._inherited.get(_DATABASE, ())
         return next((SecretStr(each.value) for each in inherited if each.name == _EXTERNAL_DB and each.value), None)
 
+    def _skipped_keys(self, configured: Sequence[Argument]) -> frozenset[str]:
+        """Return the keys of config.yaml that are no flags of this k3s. Blocks.
+
+        A server only warns of them, but a master that inherited them as arguments would not start.
+        """
+        names = {each.name for each in configured}
+        unknown = frozenset(name for name in names if not flag_of(name).is_known)
+        program = find_program(self._disk.root) if unknown else None
+        if program is None:
+            return unknown
+        with datastore_errors(f"read {program}"):
+            question = (os.stat(program).st_mtime_ns, unknown)
+        if question not in self._skipped:
+            self._skipped = {question: undefined_flags(program, "server", unknown)}
+        return self._skipped[question]
+
     def _own(self, configured: Sequence[Argument]) -> dict[str, list[Argument]]:
         server = self._server()
         variables = {name: value.get_secret_value() for name, value in server.in_force.env.items()}
@@ -204,7 +181,7 @@ class K3sClusterSettings(ClusterSettings):
                 role=role,
             )
             for name, arguments in sorted(flags.items())
-            if (scope := _scope(name)) and (name in self._inherited or not _is_default(name, arguments))
+            if (scope := flag_of(name).scope) and (name in self._inherited or not _is_default(name, arguments))
         ]
 
 
@@ -265,11 +242,7 @@ def _flags_among(values: Mapping[str, Any], *, is_master: bool) -> list[Argument
 def _values(arguments: Iterable[Argument]) -> dict[str, str]:
     """Return the value of each flag by its name. Each label and taint has a name of its own."""
     found = _by_name(arguments, also=("node-label", "node-taint")).items()
-    # A flag that is not known to be a switch may have no value either.
-    return {
-        name: "true" if given[0].name in _ITEMS or given[-1] == Argument(given[-1].name) else _text(given)
-        for name, given in found
-    }
+    return {name: "true" if given[0].name in _ITEMS else _text(given) for name, given in found}
 
 
 def _flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: str) -> Iterable[SettingChange]:
@@ -281,7 +254,8 @@ def _flag_changes(before: Mapping[str, str], after: Mapping[str, str], version: 
 
 def _implied(variables: Mapping[str, str], external_db: str, *, registry: bool) -> list[Argument]:
     """Return the flags that environment variables, and the settings `external_db` and `embedded_registry` stand for."""
-    flags = [Argument(_VARIABLES[name], value) for name, value in variables.items() if name in _VARIABLES]
+    named = (Argument(flag_for_variable(name), value) for name, value in variables.items())
+    flags = [each for each in named if each.name not in ("", "node-name")]  # Kairos' own --node-name wins
     if external_db:
         flags.append(Argument(_EXTERNAL_DB, external_db))
     return [*flags, Argument("embedded-registry")] if registry else flags
@@ -300,6 +274,8 @@ def _option(argument: Argument) -> tuple[str, str]:
         return key, value if equals else "true"
     if argument.name in SWITCHES:
         return argument.name, "false" if (argument.value or "").lower() in ("0", "f", "false") else "true"
+    if argument.value is None and not flag_of(argument.name).is_known:  # a switch of a later k3s
+        return argument.name, "true"
     return argument.name, argument.value or ""
 
 
@@ -308,23 +284,16 @@ def _by_name(arguments: Iterable[Argument], also: Sequence[str] = ()) -> dict[st
     found: dict[str, list[Argument]] = {}
     for argument in (part for each in arguments for part in _parts(each)):
         name = _DATABASE if argument.name == _EXTERNAL_DB else f"--{argument.name}"
-        is_repeatable = argument.name in _LISTS
+        is_repeatable = flag_of(name).kind in (Kind.LIST, Kind.ADDRESSES)
         if argument.name in (*_ITEMS, *also):
             name = str(argument)
+        elif argument.name.startswith(FLANNEL_VARIABLES):
+            name = argument.name
         elif argument.name.endswith("-arg"):
             name = f"{name}={_option(argument)[0]}"
-            is_repeatable = True
         earlier = found.get(name, []) if is_repeatable else []
         found[name] = list(dict.fromkeys([*earlier, argument]))
     return found
-
-
-def _scope(name: str) -> SettingScope | None:
-    flag, _, key = name.removeprefix("--").partition("=")
-    if name in _SCOPES:
-        return _SCOPES[name]
-    is_option = _COMPONENTS.fullmatch(flag) and not _OF_ONE_MACHINE.fullmatch(key)
-    return SettingScope.SHARED if is_option or flag in CRITICAL or _SHARED.fullmatch(flag) else None
 
 
 def _shown(arguments: Sequence[Argument]) -> str:
@@ -344,4 +313,4 @@ def _text(arguments: Sequence[Argument]) -> str:
 
 
 def _default(name: str) -> str:
-    return _DEFAULTS.get(name, "false" if name.removeprefix("--") in SWITCHES else "")
+    return flag_of(name).default or ("false" if name.removeprefix("--") in SWITCHES else "")

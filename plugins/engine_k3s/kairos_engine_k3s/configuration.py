@@ -33,6 +33,11 @@ def read_configuration(disk: Disk, block: ServiceSettings) -> tuple[Argument, ..
     return merged_flags(map(_mapping, configuration_files(disk, block)))
 
 
+def flags_in_file(file: Path) -> tuple[Argument, ...]:
+    """Return the flags in one of k3s' configuration files. Raises EngineError."""
+    return merged_flags([_mapping(file)])
+
+
 def configured_keys(disk: Disk, block: ServiceSettings) -> frozenset[str]:
     """Return the keys as k3s' configuration files spell them, such as `l` for `log`. Raises EngineError."""
     return frozenset(key.removesuffix("+") for file in configuration_files(disk, block) for key in _mapping(file))

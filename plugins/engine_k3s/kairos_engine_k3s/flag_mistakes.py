@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from kairos_engine_k3s.arguments import REMOVED, parse_arguments
+from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.dual_stack import families_of, is_network
+from kairos_engine_k3s.flags import FLAGS, removed_flags
+from kairos_engine_k3s.release import OLDEST_MINOR
 
-RANGES = {"cluster-cidr": "10.42.0.0/16", "service-cidr": "10.43.0.0/16"}
+RANGES = {name: FLAGS[name].default for name in ("cluster-cidr", "service-cidr")}
 """The flags for the address ranges, each with its default."""
 
 
@@ -15,7 +17,7 @@ def flag_mistakes(arguments: Sequence[str]) -> Iterator[str]:
     """Yield the words that follow the name of the setting `args` in each message. They quote no value."""
     given = parse_arguments(arguments)
     names = {each.name for each in given}
-    for name, remedy in REMOVED.items():
+    for name, remedy in removed_flags((1, OLDEST_MINOR)).items():
         if name in names:
             yield f"has --{name}, which k3s no longer accepts: {remedy}"
     ranges = {name: ",".join(each.value or "" for each in given if each.name == name) for name in RANGES}

@@ -15,12 +15,13 @@ own configuration.
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_interface, ip_network
 
-from kairos_core import Attachment, EngineError, PodNetworks
+from kairos_core import Attachment, EngineError, PodNetworks, SecretStr
 from kairos_engine_k3s.launch import Launch
 from kairos_sdk.service.arguments import argument_value
 from kairos_sdk.service.installed_files import Disk
@@ -30,6 +31,7 @@ BACKEND = "agent/etc/flannel/net-conf.json"
 _FAMILIES = (("FLANNEL_NETWORK", "FLANNEL_SUBNET"), ("FLANNEL_IPV6_NETWORK", "FLANNEL_IPV6_SUBNET"))
 _ROUTED = frozenset({"vxlan", "host-gw"})
 """Flannel backends that a Kairos network can replace. Of the others, one encrypts and one needs Tailscale."""
+_VXLAN_PORT = "K3S_FLANNEL_VXLAN_PORT"
 _LONGEST = 4096
 
 
@@ -72,6 +74,20 @@ def backend_and_ranges(disk: Disk, launch: Launch) -> tuple[str, list[str]]:
     settings = json.loads(text)
     families = (("EnableIPv4", "Network"), ("EnableIPv6", "IPv6Network"))
     return backend, [str(settings.get(key)) for switch, key in families if settings.get(switch)]
+
+
+def tunnel_ports(disk: Disk, launch: Launch, of_masters: Mapping[str, SecretStr]) -> list[int]:
+    """Return the UDP ports that flannel is told to use, if any. `of_masters` is the setting `k3s.env`.
+
+    Flannel's file has the port of this k3s release, or the one from a master. The variable tells it before k3s starts.
+    """
+    variables = (each.get(_VXLAN_PORT) for each in (of_masters, launch.environment))
+    texts = [variable.get_secret_value() for variable in variables if variable]
+    file = argument_value(launch.effective, "flannel-conf") or f"{launch.data_directory}/{BACKEND}"
+    with suppress(ValueError, KeyError, TypeError, AttributeError):
+        backend = json.loads(_read(disk, file))["Backend"]
+        texts += [str(value) for key, value in backend.items() if "Port" in key]
+    return sorted({int(text) for text in texts if re.fullmatch("[1-9][0-9]{0,4}", text) and int(text) < 1 << 16})
 
 
 def carrier_of(launch: Launch, attachment: Attachment) -> str:

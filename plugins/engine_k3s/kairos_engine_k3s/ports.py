@@ -8,11 +8,13 @@ from pathlib import Path
 from kairos_core import Finding, Inbound
 from kairos_engine_k3s.arguments import component_value
 from kairos_engine_k3s.dual_stack import is_network
+from kairos_engine_k3s.flag_mistakes import RANGES
 from kairos_engine_k3s.launch import Launch
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.service.arguments import argument_value
 
-_TUNNELS = {"vxlan": ["8472/udp"], "wireguard-native": ["51820-51821/udp"]}
+_TUNNELS = {"vxlan": "8472/udp", "wireguard-native": "51820-51821/udp"}
+_WITHOUT_TUNNEL = ("host-gw", "none", "tailscale")
 _OURS = frozenset(("k3s",))
 
 
@@ -57,10 +59,11 @@ def _registry_ports(launch: Launch) -> tuple[int, ...]:
     return (5001,) if launch.is_server else (5001, launch.master.port)
 
 
-def inbound_of(launch: Launch) -> Inbound:
+def inbound_of(launch: Launch, tunnel_ports: Iterable[int] = ()) -> Inbound:
     """Return this node's ports that other nodes and pods must reach, and the pod and Service networks.
 
-    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise.
+    Pod traffic between nodes uses VXLAN unless `--flannel-backend` says otherwise. `tunnel_ports` are further UDP ports
+    of flannel.
     Source: docs.k3s.io, installation/requirements.
     """
     flags = launch.master.effective
@@ -68,10 +71,9 @@ def inbound_of(launch: Launch) -> Inbound:
     ports = list(api)
     ports += ["2379-2380/tcp"] if launch.has_etcd else []
     ports += [f"{_number(component_value(launch.effective, 'kubelet-arg', 'port'), 10250)}/tcp"]
-    ports += _TUNNELS.get(argument_value(flags, "flannel-backend") or "vxlan", [])
+    ports += _tunnels(argument_value(flags, "flannel-backend") or "vxlan", tunnel_ports)
     ports += [f"{number}/tcp" for number in _registry_ports(launch)]
-    networks = (launch.of_cluster("cluster-cidr"), launch.of_cluster("service-cidr"))
-    given = (text or usual for text, usual in zip(networks, ("10.42.0.0/16", "10.43.0.0/16"), strict=True))
+    given = (launch.of_cluster(name) or default for name, default in RANGES.items())
     ranges = tuple(each for text in given for each in text.split(",") if is_network(each))
     return Inbound(
         tuple(ports),
@@ -81,6 +83,14 @@ def inbound_of(launch: Launch) -> Inbound:
         bindings=_bindings(launch),
         server_port=launch.port,
     )
+
+
+def _tunnels(backend: str, further: Iterable[int]) -> list[str]:
+    """Return the ports of a flannel backend. One of a later k3s may use any that the others use."""
+    if backend in _WITHOUT_TUNNEL:
+        return []
+    usual = [_TUNNELS[backend]] if backend in _TUNNELS else _TUNNELS.values()
+    return list(dict.fromkeys([*usual, *(f"{port}/udp" for port in further)]))
 
 
 def _bindings(launch: Launch) -> tuple[tuple[str, str], ...]:

@@ -28,6 +28,7 @@ from kairos_engine_k3s.release import (
     parse_version,
     version_problem,
 )
+from kairos_engine_k3s.removed_flags import announced_removal, observed_removal
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.engine.binary_upgrader import BinaryUpgrader
 from kairos_sdk.errors import disk_errors
@@ -81,6 +82,13 @@ class K3sUpgrader(BinaryUpgrader):
 
     def version_problem(self, version: str) -> str:
         return version_problem(version)
+
+    def settings_problem(self, installed: str, version: str, program: Path) -> str:
+        running = find_program(self.disk.root)
+        problem = announced_removal(self.disk, version_numbers(installed), version_numbers(version))
+        if problem or running is None:
+            return problem
+        return observed_removal(self.disk, running, str(program))
 
     def channel_release(self, channel: str, mirror: str = "") -> str:
         from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - an agent loads no HTTP client

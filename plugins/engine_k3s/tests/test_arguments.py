@@ -3,22 +3,9 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_engine_k3s.arguments import (
-    ADDING,
-    ADDRESS_LISTS,
-    CRITICAL,
-    REMOVED,
-    SECRET,
-    SHORT,
-    SWITCHES,
-    merge_arguments,
-    parse_arguments,
-    take_secrets,
-)
+from kairos_engine_k3s.arguments import merge_arguments, parse_arguments, take_secrets
 
 from kairos_sdk.service.arguments import Argument
-from kairos_testing.k3s.critical import critical_settings
-from kairos_testing.k3s.flags import FLAGS, Options
 
 
 @pytest.mark.parametrize(
@@ -57,17 +44,6 @@ def test_secret_arguments_are_moved_to_environment_variables() -> None:
     visible, secrets = take_secrets(parse_arguments(["-t one", "--datastore-endpoint=two", "--debug"]))
     assert visible == (Argument("debug"),)
     assert secrets == {"K3S_TOKEN": "one", "K3S_DATASTORE_ENDPOINT": "two"}
-
-
-def test_the_lists_of_known_flags_match_the_k3s_command_line() -> None:
-    flags = FLAGS["server"] | FLAGS["agent"]
-    assert {name for name, flag in flags.items() if flag.kind == "switch"} == SWITCHES - set(REMOVED)
-    assert {name for name, flag in flags.items() if flag.kind == "list"} == ADDING | ADDRESS_LISTS
-    assert {flag.short: name for name, flag in flags.items() if flag.short} == dict(SHORT)
-    todays = {name: variable for name, variable in SECRET.items() if name not in REMOVED}
-    assert {name: flags[name].variable for name in todays} == todays
-    assert not set(REMOVED) & set(flags)
-    assert set(critical_settings(Options("server", [], {}))) == CRITICAL | {"disable-service-lb"}
 
 
 @given(st.lists(st.text(max_size=30), max_size=6))

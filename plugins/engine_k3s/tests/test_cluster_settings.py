@@ -65,6 +65,9 @@ def test_own_settings_come_from_arguments_variables_and_the_files_of_k3s(tmp_pat
         "--kubelet-arg=max-pods=200",
         "--kube-apiserver-arg=advertise-address=10.0.0.1",
         "--etcd-arg=listen-metrics-urls=http://10.0.0.1:2381",
+        "--apiserver-lb-policy=weighted-random",
+        "--later-iface=eth1",
+        "--node-later=a",
         "--service-cidr=10.43.0.0/16",
         "--secrets-encryption=false",
     ],
@@ -73,9 +76,51 @@ def test_defaults_and_flags_of_one_machine_are_left_out(tmp_path: Path, argument
     assert shown(engine(tmp_path, argument)) == {}
 
 
-@pytest.mark.parametrize("argument", ["--helm-controller-arg=job-image=a/b", "--etcd-snapshot-reconcile-interval=1m"])
-def test_a_later_master_inherits_the_flags_of_current_releases(tmp_path: Path, argument: str) -> None:
-    assert "every master inherits" in steps(heir(engine(tmp_path), argument))[argument]
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["--helm-controller-arg=job-image=a/b"],
+        ["--etcd-snapshot-reconcile-interval=1m"],
+        ["--etcd-snapshot-restrictions=s3-bucket", "--etcd-snapshot-restrictions=snapshot-dir"],
+        ["--switch-of-a-later-k3s"],
+        ["--list-of-a-later-k3s=a", "--list-of-a-later-k3s=b"],
+    ],
+)
+def test_a_later_master_inherits_the_flags_of_current_and_later_releases(tmp_path: Path, arguments: list[str]) -> None:
+    found = steps(heir(engine(tmp_path), *arguments))
+    assert all("every master inherits" in found[each] for each in arguments)
+
+
+def test_the_workers_restart_for_an_unknown_flag_of_the_cluster(tmp_path: Path) -> None:
+    settings = engine(tmp_path, "--flag-of-a-later-k3s=1").cluster_settings()
+    [setting] = settings.own()
+    assert settings.is_read_by_workers(setting.name)
+
+
+def test_an_unknown_key_of_the_config_file_is_shared_only_if_k3s_has_that_flag(tmp_path: Path) -> None:
+    k3s = engine(tmp_path)
+    refuses = 'case "$*" in *--misspelt=*) echo "flag provided but not defined: -misspelt"; exit 1;; esac'
+    Disk(HOME, tmp_path).write(File(PROGRAM, f"#!/bin/sh\n{refuses}\n", 0o755))
+    Disk(HOME, tmp_path).write(File(USUAL, "misspelt: 1\nflag-of-a-later-k3s: 2\n"))
+    assert shown(k3s) == {"--flag-of-a-later-k3s": "2"}
+
+
+def test_a_later_master_inherits_the_variables_of_flannel(tmp_path: Path) -> None:
+    first = engine(tmp_path, env={"K3S_FLANNEL_VXLAN_PORT": "4789"})
+    assert shown(first) == {"K3S_FLANNEL_VXLAN_PORT": "4789"}
+    later = engine(tmp_path)
+    later.cluster_settings().inherit({each.name: each.value for each in first.cluster_settings().own()})
+    assert steps(later).keys() == steps(first).keys()
+    assert "inherits" in steps(later)["K3S_FLANNEL_VXLAN_PORT=***"]
+    assert "4789/udp" in later.inbound(PLAN).ports
+
+
+def test_a_worker_learns_the_port_of_flannel_from_the_masters_settings_or_from_k3s(tmp_path: Path) -> None:
+    worker = NodePlan(Role.WORKER, "a", Attachment(), join=Join("https://10.0.0.1:6443", SecretStr("token")))
+    assert "4789/udp" in engine(tmp_path, env={"K3S_FLANNEL_VXLAN_PORT": "4789"}).inbound(worker).ports
+    settings = '{"Backend": {"Type": "vxlan", "VNI": 1, "Port": 4790}}'
+    Disk(HOME, tmp_path).write(File(f"{DATA_DIRECTORY}/agent/etc/flannel/net-conf.json", settings))
+    assert engine(tmp_path).inbound(worker).ports == ("10250/tcp", "8472/udp", "4790/udp")
 
 
 def test_a_default_counts_if_the_cluster_has_another_value(tmp_path: Path) -> None:

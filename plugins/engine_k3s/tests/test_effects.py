@@ -1,7 +1,4 @@
-"""The table of what each change takes.
-
-`golden/*-flags.txt` have the names in `k3s server --help` and `k3s agent --help` of v1.36.3.
-"""
+"""What each change takes."""
 
 from __future__ import annotations
 
@@ -11,11 +8,9 @@ from typing import Any
 
 import pytest
 from kairos_engine_k3s import K3sEngine
-from kairos_engine_k3s.arguments import CRITICAL
-from kairos_engine_k3s.effects import EFFECTS, effect_of, late_encryption_problem
+from kairos_engine_k3s.effects import late_encryption_problem
 
 from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
-from kairos_testing.k3s.flags import FLAGS
 
 VERSION = "v1.36.3+k3s1"
 ENCRYPTION = "--secrets-encryption"
@@ -32,19 +27,6 @@ def of_flags(before: Sequence[str], after: Sequence[str], **more: Any) -> Sequen
     return changes({"k3s.args": list(before)}, {"k3s.args": list(after)}, **more)
 
 
-@pytest.mark.parametrize("command", ["server", "agent"])
-def test_the_table_has_every_flag_of_k3s(command: str) -> None:
-    listed = (Path(__file__).parent / f"golden/{command}-flags.txt").read_text().split()
-    assert "node-name" in listed
-    with_hidden = {*listed, *FLAGS[command]}
-    assert sorted(name for name in with_hidden if f"--{name}" not in EFFECTS) == []
-
-
-def test_the_flags_that_masters_must_share_have_more_than_a_local_effect() -> None:
-    local = {name for name in CRITICAL if effect_of(f"--{name}") is Effect.RESTART}
-    assert local == {"disable-helm-controller", "secrets-encryption-provider"}  # no worker reads these
-
-
 @pytest.mark.parametrize(
     ("before", "after", "effect", "words"),
     [
@@ -56,8 +38,8 @@ def test_the_flags_that_masters_must_share_have_more_than_a_local_effect() -> No
         (["--disable=servicelb"], ["--disable=servicelb,traefik"], Effect.BACKUP, "IngressRoutes"),
         ([], ["--disable=gateway-api-crd"], Effect.BACKUP, "deletes the Helm release of the Gateway API"),
         ([], ["--disable=mesh"], Effect.BACKUP, "deletes the manifest mesh, all its objects"),
-        ([], ["--flag-of-a-later-k3s"], Effect.BACKUP, ""),
-        (["--misspelt"], [], Effect.RESTART, ""),
+        ([], ["--etcd-snapshot-restrictions=all"], Effect.RESTART, ""),
+        (["--misspelt"], [], Effect.RESTART_ALL, ""),
         ([], [ENCRYPTION], Effect.PROCEDURE, "all Secrets are rewritten"),
         ([ENCRYPTION], [f"{ENCRYPTION}=false"], Effect.REFUSAL, "unreadable"),
         ([ENCRYPTION], [ENCRYPTION, f"{ENCRYPTION}-provider=secretbox"], Effect.REFUSAL, "rotate-keys"),
@@ -83,6 +65,19 @@ def test_a_changed_flag_has_its_effect(before: list[str], after: list[str], effe
 )
 def test_flags_that_leave_the_cluster_as_it_is_are_no_change(before, after, shared) -> None:
     assert of_flags(before, after, shared=shared) == []
+
+
+@pytest.mark.parametrize(
+    ("flag", "effect"), [("--flag-of-a-later-k3s", Effect.RESTART_ALL), ("--later-address=10.0.0.1", Effect.RESTART)]
+)
+def test_an_unknown_flag_gets_a_backup_and_restarts_all_that_may_read_it(flag: str, effect: Effect) -> None:
+    [change] = of_flags([], [flag])
+    assert (change.effect, change.needs_backup) == (effect, True)
+
+
+def test_the_workers_restart_for_a_variable_of_flannel() -> None:
+    found = changes({}, {"k3s.env.K3S_FLANNEL_VXLAN_PORT": "4789"})
+    assert SettingChange("K3S_FLANNEL_VXLAN_PORT", Effect.RESTART_ALL) in found
 
 
 def test_a_machine_has_only_the_changes_that_its_k3s_reads() -> None:

@@ -86,6 +86,11 @@ def test_a_masters_inbound_ports_include_the_api_and_supervisor_ports(
             "6443/tcp 10250/tcp 51820-51821/udp 5001/tcp 10.1.0.0/16 fd42::/56 10.43.0.0/16",
         ),
         (Role.MASTER, ("--service-cidr=nonsense",), "6443/tcp 10250/tcp 8472/udp 10.42.0.0/16"),
+        (
+            Role.MASTER,
+            ("--flannel-backend=of-a-later-k3s",),
+            "6443/tcp 10250/tcp 8472/udp 51820-51821/udp 10.42.0.0/16 10.43.0.0/16",
+        ),
         (Role.MASTER, ("--flannel-backend=none",), "6443/tcp 10250/tcp 10.42.0.0/16 10.43.0.0/16"),
     ],
 )

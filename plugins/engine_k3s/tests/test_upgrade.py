@@ -12,6 +12,7 @@ from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
 from kairos_core import EngineError
 from kairos_sdk.engine.os_version import examine_os_version, use_os_version
+from kairos_sdk.service.definition import File
 
 OLD, NEW = "v1.33.4+k3s1", "v1.34.3+k3s1"
 
@@ -153,6 +154,17 @@ async def test_a_machine_can_return_to_the_k3s_of_its_os_image(tmp_path, in_imag
 async def test_an_os_image_that_is_too_old_or_too_new_is_refused(tmp_path, in_image, reason):
     upgrader = await hiding_upgrader(tmp_path, in_image)
     with pytest.raises(EngineError, match=reason):
+        await use_os_version(upgrader)
+    assert await upgrader.installed() == NEW
+
+
+async def test_an_os_image_whose_k3s_lacks_a_configured_flag_is_refused(tmp_path):
+    upgrader = await hiding_upgrader(tmp_path, "v1.34.4+k3s1")
+    with (tmp_path / "usr/bin/k3s").open("a") as script:
+        script.write('[ "$1" = --version ] || echo flag provided but not defined: -rootless\n')
+    upgrader.disk.remember(service="k3s")
+    upgrader.disk.write(File("/etc/rancher/k3s/config.yaml", "rootless: true"))
+    with pytest.raises(EngineError, match="--rootless in /etc/rancher"):
         await use_os_version(upgrader)
     assert await upgrader.installed() == NEW
 

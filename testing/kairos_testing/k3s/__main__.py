@@ -41,7 +41,7 @@ _SUBCOMMANDS: dict[tuple[str, ...], str] = {
 def main() -> int:
     command = (sys.argv[1:2] or ["help"])[0]
     argv = sys.argv[2:]
-    if command in ("server", "agent"):
+    if command in ("server", "agent") and _HELP.isdisjoint(argv):
         _record_start()
     if command in ("--version", "-v"):
         name = os.environ.get("KAIROS_STAND_IN_NAME", "k3s")  # like k3s, print the executable's name
@@ -73,11 +73,12 @@ def _run_command(command: str, argv: list[str]) -> int:
     elif command not in ("server", "agent"):
         print(usage)
         return 0 if command in ("help", *_HELP) else 1
-    if _HELP.intersection(argv):
-        print(usage)
-        return 0
     try:
-        Options(command, argv, os.environ)  # k3s checks its command line before it unpacks anything
+        # k3s checks its command line before it prints its help, or unpacks anything.
+        Options(command, [word for word in argv if word not in _HELP], os.environ)
+        if _HELP.intersection(argv):
+            print(usage)
+            return 0
         if not _unpack(argv):
             return 1
         given = configured_arguments(command, argv, os.environ) if command not in ("rotate", "encrypt") else []

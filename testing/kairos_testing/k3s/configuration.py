@@ -9,7 +9,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kairos_testing.k3s.flags import FLAGS
+from kairos_testing.k3s import running_version
+from kairos_testing.k3s.flags import flags_in
 from kairos_testing.k3s.log import log
 
 
@@ -19,7 +20,7 @@ def configured_arguments(command: str, argv: Sequence[str], environment: Mapping
     `k3s agent` skips none, so a key of servers is an invalid flag there.
     """
     files = _files(find_flag(argv, "--config", "-c"), environment)
-    known = {name for flag in FLAGS[command].values() for name in (flag.name, flag.short)}
+    known = {name for flag in flags_in(command, running_version()).values() for name in (flag.name, flag.short)}
     arguments = []
     for name, value in _merged(files).items():
         if name not in known and command != "agent":

@@ -1,8 +1,8 @@
 """The flags of the commands of k3s, and a parser that rejects the same arguments as k3s.
 
-Source: k3s-io/k3s v1.36.3, pkg/cli/cmds. Hidden and deprecated flags are in the table too. Parsing is that of
-urfave/cli over Go's flag package: one dash or two, `-f=v` or `-f v`, the first argument that is not a flag ends the
-flags.
+Source: k3s-io/k3s v1.36.3 to v1.38.0, pkg/cli/cmds. Hidden and deprecated flags are in the table too. Parsing is
+that of urfave/cli over Go's flag package: one dash or two, `-f=v` or `-f v`, the first argument that is not a flag
+ends the flags.
 
 This package uses relative imports and the standard library only (`cryptography` apart), so that the fake
 starts in a fraction of a second without the rest of Kairos.
@@ -10,8 +10,11 @@ starts in a fraction of a second without the rest of Kairos.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+
+from kairos_testing.k3s import running_version
 
 TABLE = """
 config,c                           value   K3S_CONFIG_FILE             both
@@ -58,7 +61,8 @@ kube-proxy-arg                     list    -                           both
 enable-pprof                       switch  -                           both
 rootless                           switch  -                           both
 prefer-bundled-bin                 switch  -                           both
-docker                             switch  -                           both
+docker                             switch  -                           both    -1.39.0
+apiserver-lb-policy                value   -                           both    1.37.3-
 disable-apiserver-lb               switch  -                           agent
 https-listen-port                  int     -                           server
 supervisor-port                    int     K3S_SUPERVISOR_PORT         server
@@ -107,6 +111,7 @@ etcd-snapshot-name                 value   -                           server
 etcd-snapshot-schedule-cron        value   -                           server
 etcd-snapshot-retention            int     -                           server
 etcd-snapshot-reconcile-interval   value   -                           server
+etcd-snapshot-restrictions         list    -                           server  1.37.2-
 etcd-snapshot-dir                  value   -                           server
 etcd-snapshot-compress             switch  -                           server
 etcd-s3                            switch  -                           server
@@ -161,6 +166,7 @@ dir,etcd-snapshot-dir              value   -                           snapshot
 name                               value   -                           snapshot
 s3,etcd-s3                         switch  -                           snapshot
 """
+"""The names, the kind, the variable and the command of each flag. Then FIRST-END, if not all releases have it."""
 
 
 class UsageError(Exception):
@@ -169,27 +175,49 @@ class UsageError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """A k3s flag. `kind` is "switch", "value", "int" or "list". A repeated list flag accumulates its values."""
+    """A k3s flag. `kind` is "switch", "value", "int" or "list". A repeated list flag accumulates its values.
+
+    The releases from `first` on have it, up to the one before `end`.
+    """
 
     name: str
     short: str
     kind: str
     variable: str
+    first: tuple[int, ...] = ()
+    end: tuple[int, ...] = ()
+
+
+def _numbers(version: str) -> tuple[int, ...]:
+    found = re.match(r"v?(\d+)\.(\d+)\.(\d+)", version)
+    return tuple(map(int, found.groups())) if found else ()
 
 
 def _flags(command: str) -> dict[str, Flag]:
     flags = {}
     for line in TABLE.strip().splitlines():
-        names, kind, variable, where = line.split()
+        names, kind, variable, where, *releases = line.split()
+        first, _, end = "".join(releases).partition("-")
         name, _, short = names.partition(",")
         if where == command or (where == "both" and command in ("server", "agent")):
-            flags[name] = Flag(name, short, kind, "" if variable == "-" else variable)
+            flags[name] = Flag(name, short, kind, "" if variable == "-" else variable, _numbers(first), _numbers(end))
     return flags
 
 
 FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate", "encrypt", "snapshot")}
 """The flags of each command. `rotate` is `k3s token rotate`, `encrypt` is `secrets-encrypt rotate-keys`, and
 `snapshot` has some of `etcd-snapshot save`."""
+
+
+def flags_in(command: str, version: str) -> dict[str, Flag]:
+    """Return the flags that a command has in a release. A fake without a version has all."""
+    release = _numbers(version)
+    return {
+        name: flag
+        for name, flag in FLAGS[command].items()
+        if not release or (flag.first <= release and not (flag.end and flag.end <= release))
+    }
+
 
 _TRUE = ("1", "t", "T", "true", "TRUE", "True")
 _FALSE = ("0", "f", "F", "false", "FALSE", "False")
@@ -200,7 +228,7 @@ class Options:
 
     def __init__(self, command: str, argv: Sequence[str], environment: Mapping[str, str]) -> None:
         """Parse the command line. Raises UsageError."""
-        self._flags = FLAGS[command]
+        self._flags = flags_in(command, running_version())
         self._values: dict[str, list[str]] = {}
         for flag in self._flags.values():
             if flag.variable and environment.get(flag.variable):

@@ -46,7 +46,9 @@ def save_snapshot(options: Options, server: Path, node: str, request: Mapping[st
     if request.get("s3"):
         raise ErrorAnswer.with_status(HTTPStatus.BAD_REQUEST, NO_BUCKET)
     default = server / "db/snapshots"
-    directory = Path(request.get("dir") or options.value("etcd-snapshot-dir") or default)
+    is_restricted = {"all", "snapshot-dir"} & set(options.values("etcd-snapshot-restrictions"))
+    requested = "" if is_restricted else request.get("dir")  # k3s reports success all the same
+    directory = Path(requested or options.value("etcd-snapshot-dir") or default)
     file = directory / f"{request.get('name')}-{node}-{int(time.time())}"
     try:
         if directory == default:  # the user must create any other

@@ -64,7 +64,8 @@ def _python(command: Sequence[str]) -> Program | None:
         if module == "kairos_app.cli":
             return Program(main=_run_python, start_time=_KAIROS_START)
         if module == "kairos_testing.k3s":  # to it, skipped time would look like missed heartbeats
-            busy_for = _KUBERNETES_START if {"server", "agent"} & set(command) else 0.0
+            is_start = {"server", "agent"} & set(command) and "--help" not in command
+            busy_for = _KUBERNETES_START if is_start else 0.0
             return Program(main=_run_python, start_time=_PYTHON_START, busy_for=busy_for, sees_skips=False)
         return Program(main=_run_python, start_time=_PYTHON_START, busy_for=_CHILD_RESULT)
     if "-c" in command:

@@ -12,9 +12,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from kairos_engine_k3s.binary import program_version, undefined_flags
+from kairos_engine_k3s.flags import FLAGS, Kind
 
+from kairos_sdk.service.supervisor import run_program
 from kairos_testing.k3s import install_fake_k3s
-from kairos_testing.k3s.flags import FLAGS
+from kairos_testing.k3s.flags import flags_in
 from kairos_testing.kubernetes import selection
 from kairos_testing.kubernetes.k3s_release import ADDONS, K3sRelease
 from kairos_testing.kubernetes.kubectl import eventually
@@ -40,6 +43,9 @@ COMMANDS = {
     "encrypt": "secrets-encrypt rotate-keys",
     "snapshot": "etcd-snapshot save",
 }
+
+_HELP_LINE = re.compile(r"(?m)^ +--?([\w-]+)( value)?(?:, -(\w)(?: value)?)?( \[ -)?.*?(?:\[\$(\w+)\])?$")
+"""A flag's name, whether it takes a value, its short name, whether it may be repeated, and its variable."""
 
 _PROGRAMS = [pytest.param(False, id="fake")]
 if os.environ.get(selection.ENGINE) == K3sRelease.engine:
@@ -130,15 +136,17 @@ async def pair(request):
             for machine in lab.machines:
                 await machine.run("install", str(release.program), "/usr/local/bin/k3s")
         else:
-            install_fake_k3s(lab.programs, version="v1.36.3+k3s1")
+            install_fake_k3s(lab.programs, version="v1.38.0+k3s1")
         yield [K3s(machine) for machine in lab.machines]
 
 
 async def test_k3s_accepts_every_flag_of_the_fake(pair):
     k3s, _ = pair
     samples = {"switch": "true", "int": "1", "list": "a", "value": "1m"}  # some values must be durations
-    for command, flags in FLAGS.items():
-        words = COMMANDS[command].split()
+    version = (await k3s.run("--version"))[1].split()[2]
+    for command, text in COMMANDS.items():
+        words = text.split()
+        flags = flags_in(command, version)
         names = [f"--{name}={samples[flag.kind]}" for name, flag in flags.items()]
         aliases = [f"--{flag.short}={samples[flag.kind]}" for flag in flags.values() if flag.short]
         for given in (names, aliases):  # k3s stops at the first flag that it does not know
@@ -147,6 +155,32 @@ async def test_k3s_accepts_every_flag_of_the_fake(pair):
     await k3s.fails("--token is required", "agent", "--config=/no/such.yaml")
     k3s.write(CONFIG, "cluster-init: true\n")
     await k3s.fails("flag provided but not defined: -cluster-init", "agent")
+
+
+@pytest.mark.acceptance
+@pytest.mark.kubernetes
+@pytest.mark.thorough
+@pytest.mark.parametrize("command", ["server", "agent"])
+async def test_the_table_of_flags_agrees_with_the_real_help(command, tmp_path, monkeypatch):
+    release = await asyncio.to_thread(selection.selected_distribution)
+    if not isinstance(release, K3sRelease):
+        pytest.skip("not run: it needs a release of k3s")
+    monkeypatch.setenv("K3S_DATA_DIR", str(tmp_path))
+    program = str(release.program)
+    _, text = await run_program(program, command, "--help")
+    lines = [found.groups("") for found in _HELP_LINE.finditer(text)]
+    assert len(lines) == len(re.findall(r"(?m)^ +-", text)) > 40
+
+    for name, value, short, repeats, variable in lines:
+        row = FLAGS[name]
+        kinds = (Kind.LIST, Kind.ADDRESSES) if repeats else (Kind.VALUE if value else Kind.SWITCH,)
+        assert row.kind in kinds, name
+        assert name == "help" or (row.short, row.variable) == (short, variable), name
+
+    names = {name for name in FLAGS if "=" not in name and name != "help"}
+    undefined = await asyncio.to_thread(undefined_flags, program, command, names)
+    assert names - undefined == flags_in(command, await program_version(program)).keys()
+    assert list(tmp_path.iterdir()) == [], "k3s must answer without unpacking its programs"
 
 
 async def test_k3s_unpacks_its_programs_once_and_prefers_those_in_the_default_directory(pair):

@@ -16,6 +16,7 @@ from kairos_core import EngineError, SecretStr
 from kairos_engine_k3s.adoption.unit import Unit, read_unit
 from kairos_engine_k3s.arguments import SWITCHES, parse_arguments
 from kairos_engine_k3s.configuration import configuration_files, read_configuration
+from kairos_engine_k3s.flags import FLAGS
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.settings import AgentSettings
 from kairos_sdk.service.arguments import Argument
@@ -26,20 +27,7 @@ _PROPERTIES = "Id,ActiveState,ExecStart,FragmentPath,DropInPaths,InvocationID,Ex
 _OTHER_COMMANDS = re.compile(r"argv\[\]=\S+ (kubectl|crictl|ctr|etcd-snapshot) ")
 """A service may also use k3s' binary as a tool, such as for `kubectl port-forward`."""
 
-_WITH_VARIABLE = (
-    *("agent-token", "agent-token-file", "apiserver-bind-address", "apiserver-port", "cluster-init", "cluster-reset"),
-    *("cluster-secret", "data-dir", "datastore-cafile", "datastore-certfile", "datastore-endpoint"),
-    *("datastore-keyfile", "debug", "lb-server-port", "node-name", "resolv-conf", "selinux", "supervisor-port"),
-    *("system-default-registry", "token", "token-file", "vpn-auth", "vpn-auth-file"),
-)
-
-VARIABLES = {flag: f"K3S_{flag.upper().replace('-', '_')}" for flag in _WITH_VARIABLE} | {
-    "config": "K3S_CONFIG_FILE",
-    "server": "K3S_URL",
-    "write-kubeconfig": "K3S_KUBECONFIG_OUTPUT",
-    "write-kubeconfig-group": "K3S_KUBECONFIG_GROUP",
-    "write-kubeconfig-mode": "K3S_KUBECONFIG_MODE",
-}
+VARIABLES = {name: flag.variable for name, flag in FLAGS.items() if flag.variable.startswith("K3S_")}
 """The variable for each flag that has one. k3s ignores others, like K3S_NODE_IP. Source: k3s-io/k3s, pkg/cli/cmds."""
 
 _OFF = ("", "0", "f", "false")
