@@ -29,7 +29,10 @@ class SecretsEncryption(ABC):
 
     @abstractmethod
     async def create_key(self) -> None:
-        """Create the key, and store it where the other masters find it when they start. Safe to repeat."""
+        """Create the key, and store it where the other masters find it when they start. Safe to repeat.
+
+        After the state UNFINISHED, this master is restarted next, so that it surely writes with the key.
+        """
 
     @abstractmethod
     def prepare_start(self) -> None:

@@ -2,11 +2,14 @@
 
 import asyncio
 import json
+from http import HTTPStatus
 
 import pytest
 
 from kairos_testing.agents import CONFIG, Agent, Network, until
 from kairos_testing.fleets import KEY_FILE
+from kairos_testing.k3s import encryption, server
+from kairos_testing.k3s.api import ErrorAnswer
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from kairos_testing.lifecycle.hosts import Host
 from tests.virtual_runs import run
@@ -94,6 +97,41 @@ async def encrypt_three_masters(lab):
 
 def test_three_masters_have_one_key_when_the_rollout_is_complete():
     run(encrypt_three_masters, seed=1)
+
+
+async def encrypt_with_a_power_cut(lab):
+    cluster = await Cluster.form(lab, 3)
+    rotate_keys = server.rotate_keys
+    keys = []
+
+    def stop_after_the_key_is_stored(options, directory, store):
+        recorded = (directory / encryption.STATE).read_text()
+        rotate_keys(options, directory, store)
+        (directory / encryption.STATE).write_text(recorded)
+        store.save_credentials(encryption.read_encryption_files(directory))
+        keys.append((directory / encryption.CONFIG).read_text())
+        raise ErrorAnswer(HTTPStatus.BAD_REQUEST)
+
+    server.rotate_keys = stop_after_the_key_is_stored
+    await cluster.apply({"args": [ENCRYPTION]}, "--no-wait")
+    while not keys:  # noqa: ASYNC110 - another simulated process adds it
+        await asyncio.sleep(1)
+    await asyncio.sleep(2)  # the other masters have the key in their datastores
+    for node in cluster.nodes:
+        await node.power_off()
+    for node in cluster.nodes:
+        await node.power_on()
+    await asyncio.sleep(300)
+
+    assert set(map(key_of, cluster.nodes)) == set(keys)
+    assert len(keys) == 1
+    for node in cluster.nodes:
+        assert node.machine.path(f"{DATA}/server/{encryption.STATE}").read_text().startswith("reencrypt_finished")
+    assert "Secrets" not in await cluster.kairos("status")
+
+
+def test_three_masters_finish_an_interrupted_encryption_with_its_key():
+    run(encrypt_with_a_power_cut, seed=1)
 
 
 async def encrypt_grow_and_restore(lab):

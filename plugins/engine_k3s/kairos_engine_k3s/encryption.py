@@ -5,6 +5,10 @@ without a key that `k3s secrets-encrypt enable` writes. Kairos writes that itsel
 server, and would overwrite a key in the datastore. Once all servers run with the flag, `rotate-keys` on one of them
 creates the key and stores it. The others take it from the datastore at their next start.
 
+`rotate-keys` cannot finish its own interrupted run. It refuses, because the hashes differ, and it would replace a key
+that other servers may already write with. `enable` stores the key files as they are, and rewrites all Secrets. It does
+so only if encryption is disabled, so Kairos first changes the order of the providers in this server's file.
+
 Source: docs.k3s.io, cli/secrets-encrypt; k3s-io/k3s, pkg/server/handlers/secrets-encrypt.go, pkg/cluster/bootstrap.go
 and pkg/daemons/control/deps/deps.go.
 """
@@ -15,9 +19,9 @@ import asyncio
 import hashlib
 import json
 import os
-import time
 from collections.abc import Callable
 from contextlib import closing, suppress
+from pathlib import Path
 
 from kairos_core import EngineError
 from kairos_core.host.files import write_whole
@@ -27,15 +31,12 @@ from kairos_engine_k3s.binary import PROGRAM, find_program, program_version
 from kairos_engine_k3s.effects import late_encryption_problem
 from kairos_engine_k3s.launch import Launch
 from kairos_engine_k3s.server_directory import SQLITE, ServerDirectory
-from kairos_sdk.datastore.operations import datastore_errors
+from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
 from kairos_sdk.service.installed_files import Disk
 from kairos_sdk.service.supervisor import run_program
 
 TIMEOUT = 900.0
-"""Seconds for k3s to rewrite all Secrets. Its command gives up after 90, while the server goes on."""
-
-POLL = 1.0
-"""Seconds between two checks whether it has finished."""
+"""Seconds for k3s to rewrite all Secrets. If its command gives up earlier, the state is UNFINISHED."""
 
 _CONFIG = "cred/encryption-config.json"
 _STATE = "cred/encryption-state.json"
@@ -61,12 +62,37 @@ def prevent_own_key(disk: Disk, launch: Launch, *, joins: bool = False) -> None:
             config.parent.mkdir(mode=0o700, exist_ok=True)
             write_whole(config, json.dumps(_WITHOUT_KEY, separators=(",", ":")).encode())
             os.utime(config, (0, 0))  # so that k3s replaces it if the datastore has one
+        elif is_present(config) and not config.stat().st_mtime and _is_disabled(config.read_bytes()):
+            _backdate(server)  # a power cut has interrupted `_store_key`, whose newer state file would stop k3s
+
+
+def _is_disabled(config: bytes) -> bool:
+    """Return True if a key file has a key, but makes the API server write clear text."""
+    return b'"providers":[{"identity":{}},' in config
+
+
+def _reordered(config: bytes, *, is_enabled: bool) -> bytes:
+    """Return a key file with the provider for clear text last or first, in k3s' format. Raises ValueError."""
+    document = json.loads(config)
+    try:
+        document["resources"][0]["providers"].sort(key=lambda provider: ("identity" in provider) is is_enabled)
+    except LookupError, TypeError, AttributeError:
+        raise ValueError("k3s' key file has an unknown format") from None
+    return json.dumps(document, separators=(",", ":")).encode()
+
+
+def _backdate(server: Path) -> None:
+    """Let the datastore's key files win. k3s exits if one differs, and is newer by the clock of the last writer."""
+    for name in (_CONFIG, _STATE):
+        with suppress(FileNotFoundError):
+            os.utime(server / name, (0, 0))
 
 
 class K3sSecretsEncryption(SecretsEncryption):
-    """`launch` returns how k3s was last started by this process, if it was."""
+    """`launch` returns how k3s was last started by this process, if it was. The engine holds `changing` in `apply`."""
 
-    def __init__(self, disk: Disk, launch: Callable[[], Launch | None]) -> None:
+    def __init__(self, disk: Disk, launch: Callable[[], Launch | None], changing: asyncio.Lock) -> None:
+        self._changing = changing
         self._disk = disk
         self._launch = launch
 
@@ -86,26 +112,53 @@ class K3sSecretsEncryption(SecretsEncryption):
         program = await asyncio.to_thread(find_program, self._disk.root) or PROGRAM
         if problem := late_encryption_problem(await program_version(program)):  # it would delete the only key
             raise EngineError(problem)
-        is_missing = await asyncio.to_thread(self.state) is KeyState.MISSING
-        command = ("rotate-keys",) if is_missing else ("reencrypt", "--force")
-        flags = (f"--data-dir={self._server.path.parent}", f"--server=https://127.0.0.1:{self._running().port}")
+        state = await asyncio.to_thread(self.state)
+        if state is KeyState.UNFINISHED:
+            async with self._changing:
+                await self._store_key(program)
+        elif state is KeyState.MISSING:
+            await self._run(program, "rotate-keys")
+
+    async def _store_key(self, program: str) -> None:
+        """Put this server's key into the datastore, as that of a finished encryption."""
+        with datastore_errors("prepare k3s' key for Secrets"):
+            recorded = await finish_in_thread(self._disable)
+        failure = f"k3s has written another {_CONFIG} than expected"
         try:
-            await run_program(program, "secrets-encrypt", *command, *flags, timeout=TIMEOUT)
-        except EngineError:
-            if not is_missing or await asyncio.to_thread(self.state) is KeyState.MISSING:
-                raise
-        deadline = time.monotonic() + TIMEOUT
-        while await asyncio.to_thread(self.state) is not KeyState.PRESENT:
-            if time.monotonic() > deadline:
-                raise EngineError(f"k3s has not rewritten the Secrets after {TIMEOUT:.0f} s. See: kairos engine logs")
-            await asyncio.sleep(POLL)
+            await self._run(program, "enable")
+        except EngineError as error:  # the command may give up while the server rewrites the Secrets
+            failure = str(error)
+        if await asyncio.to_thread(self.state) is not KeyState.PRESENT:
+            with datastore_errors("put k3s' key for Secrets back"):
+                await finish_in_thread(self._undo_disable, recorded)
+            raise EngineError(failure)
+
+    def _disable(self) -> bytes:
+        """Write the files from which `enable` makes those of a finished encryption. Return the present state file."""
+        server = self._server.path
+        config = (server / _CONFIG).read_bytes()
+        recorded = (server / _STATE).read_bytes()
+        enabled = _reordered(config, is_enabled=True) if _is_disabled(config) else config
+        write_whole(server / _CONFIG, _reordered(config, is_enabled=False))
+        os.utime(server / _CONFIG, (0, 0))
+        # This one must be newer than the files of all other servers, which take it at their next start.
+        write_whole(server / _STATE, f"reencrypt_finished-{hashlib.sha256(enabled).hexdigest()}".encode())
+        return recorded
+
+    def _undo_disable(self, recorded: bytes) -> None:
+        server = self._server.path
+        write_whole(server / _STATE, recorded)
+        if _is_disabled(config := (server / _CONFIG).read_bytes()):
+            write_whole(server / _CONFIG, _reordered(config, is_enabled=True))
+        _backdate(server)
+
+    async def _run(self, program: str, command: str) -> None:
+        flags = (f"--data-dir={self._server.path.parent}", f"--server=https://127.0.0.1:{self._running().port}")
+        await run_program(program, "secrets-encrypt", command, *flags, timeout=TIMEOUT)
 
     def prepare_start(self) -> None:
-        # k3s exits if a file differs from the datastore's, and is newer by the clock of the master that wrote that.
         with datastore_errors("prepare k3s for the cluster's key"):
-            for name in (_CONFIG, _STATE):
-                with suppress(FileNotFoundError):
-                    os.utime(self._server.path / name, (0, 0))
+            _backdate(self._server.path)
 
     @property
     def has_history_to_erase(self) -> bool:

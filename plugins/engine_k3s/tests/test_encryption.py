@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 import sqlite3
 from contextlib import closing
@@ -20,7 +21,8 @@ LAUNCH = Launch("k3s", ("server", "--secrets-encryption"), {})
 SERVER = f"{DATA_DIRECTORY}/server"
 CONFIG = f"{SERVER}/cred/encryption-config.json"
 STATE = f"{SERVER}/cred/encryption-state.json"
-WITH_KEY = '{"keys": []}'
+WITH_KEY = '{"resources":[{"providers":[{"secretbox":{"keys":[]}},{"identity":{}}]}]}'
+DISABLED = '{"resources":[{"providers":[{"identity":{}},{"secretbox":{"keys":[]}}]}]}'
 FINISHED = f"reencrypt_finished-{hashlib.sha256(WITH_KEY.encode()).hexdigest()}"
 
 
@@ -35,7 +37,7 @@ def server_without_key(disk: Disk, version: str, commands: str) -> K3sSecretsEnc
     disk.write(File(STATE, "start-0"))
     script = f'#!/bin/sh\n[ "$1" = --version ] && exec echo "k3s version {version} (0)"\ncd {disk.root}\n{commands}\n'
     disk.write(File("/usr/local/bin/k3s", script, 0o755))
-    return K3sSecretsEncryption(disk, lambda: LAUNCH)
+    return K3sSecretsEncryption(disk, lambda: LAUNCH, asyncio.Lock())
 
 
 def test_only_the_first_start_of_a_cluster_makes_up_a_key(disk: Disk) -> None:
@@ -50,22 +52,44 @@ def test_only_the_first_start_of_a_cluster_makes_up_a_key(disk: Disk) -> None:
     assert disk.read(CONFIG) == WITH_KEY
 
 
-async def test_the_key_is_awaited_after_the_command_has_given_up(disk: Disk) -> None:
-    later = f"(sleep 0.2; printf {FINISHED} >.{STATE}) >/dev/null 2>&1 &"
-    server = server_without_key(disk, "v1.36.3+k3s1", f"printf '{WITH_KEY}' >.{CONFIG}; {later} exit 1")
+async def test_a_key_whose_command_has_given_up_is_unfinished(disk: Disk) -> None:
+    server = server_without_key(disk, "v1.36.3+k3s1", f"printf '{WITH_KEY}' >.{CONFIG}; echo deadline exceeded; exit 1")
     assert server.state() is KeyState.MISSING
-    await server.create_key()
-    assert server.state() is KeyState.PRESENT
+    with pytest.raises(EngineError, match="deadline exceeded"):
+        await server.create_key()
+    assert server.state() is KeyState.UNFINISHED
 
 
-async def test_an_interrupted_rewrite_continues_with_the_same_key(disk: Disk) -> None:
-    server = server_without_key(
-        disk, "v1.36.3+k3s1", f'[ "$2 $3" = "reencrypt --force" ] && printf {FINISHED} >.{STATE}'
-    )
-    disk.write(File(CONFIG, WITH_KEY))
+@pytest.mark.parametrize("config", [WITH_KEY, DISABLED], ids=["interrupted once", "interrupted again"])
+@pytest.mark.parametrize("code", [0, 1], ids=["in time", "too slow for the command"])
+async def test_an_interrupted_rewrite_is_finished_with_the_same_key(disk: Disk, config: str, code: int) -> None:
+    enable = f"[ $2 = enable ] && cp .{CONFIG} before && printf '{WITH_KEY}' >.{CONFIG} && cp -p .{STATE} stored"
+    server = server_without_key(disk, "v1.39.0+k3s1", f"{enable}; exit {code}")
+    disk.write(File(CONFIG, config))
     assert server.state() is KeyState.UNFINISHED
     await server.create_key()
     assert server.state() is KeyState.PRESENT
+    assert (disk.read("/before"), disk.read("/stored")) == (DISABLED, FINISHED)
+    assert disk.path("/stored").stat().st_mtime, "servers with a newer state file would not start"
+
+
+async def test_a_server_that_cannot_store_its_key_keeps_writing_with_it(disk: Disk) -> None:
+    server = server_without_key(disk, "v1.39.0+k3s1", "echo connection refused; exit 1")
+    disk.write(File(CONFIG, WITH_KEY))
+    with pytest.raises(EngineError, match="connection refused"):
+        await server.create_key()
+    assert (server.state(), disk.read(CONFIG)) == (KeyState.UNFINISHED, WITH_KEY)
+
+
+async def test_the_files_of_the_datastore_win_after_a_power_cut_while_the_key_is_stored(disk: Disk) -> None:
+    server = server_without_key(disk, "v1.39.0+k3s1", "cp -a var .image; exit 1")
+    disk.write(File(CONFIG, WITH_KEY))
+    with pytest.raises(EngineError):
+        await server.create_key()
+    disk.path("/var").rename(disk.path("/later"))
+    disk.path("/.image").rename(disk.path("/var"))
+    prevent_own_key(disk, LAUNCH)
+    assert [disk.path(name).stat().st_mtime for name in (CONFIG, STATE)] == [0, 0]
 
 
 @pytest.mark.parametrize(("version", "reason"), [("v1.36.3+k3s1", "hash mismatch"), ("v1.34.1+k3s1", "First upgrade")])
@@ -88,7 +112,7 @@ def test_sqlite_keeps_no_clear_text_of_a_secret(disk: Disk) -> None:
         connection.execute("PRAGMA journal_mode = WAL")
         connection.execute("CREATE TABLE kine (id INTEGER PRIMARY KEY, name, deleted, value, old_value)")
         connection.executemany("INSERT INTO kine VALUES (NULL, ?, ?, ?, ?)", rows)
-    server = K3sSecretsEncryption(disk, lambda: LAUNCH)
+    server = K3sSecretsEncryption(disk, lambda: LAUNCH, asyncio.Lock())
     assert server.has_history_to_erase
     server.erase_history()
     assert not any(b"clear text" in file.read_bytes() for file in database.parent.iterdir())

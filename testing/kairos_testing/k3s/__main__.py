@@ -21,7 +21,7 @@ _USAGE = """NAME:
 USAGE:
    k3s server|agent [OPTIONS]
    k3s token rotate [--token TOKEN] [--new-token TOKEN]
-   k3s secrets-encrypt rotate-keys [--data-dir DIRECTORY] [--server URL]
+   k3s secrets-encrypt rotate-keys|enable [--data-dir DIRECTORY] [--server URL]
    k3s etcd-snapshot save [--data-dir DIRECTORY] [--etcd-snapshot-dir DIRECTORY] [--name NAME] [--etcd-server URL]
    k3s kubectl get nodes [-o json|wide|name] | drain NAME | delete node NAME | get --raw PATH
    k3s kubectl create -f FILE | get KIND [NAME] | label KIND NAME KEY=VALUE | delete KIND NAME
@@ -33,6 +33,7 @@ VERSION:
 _HELP = frozenset(("--help", "-h"))
 _SUBCOMMANDS: dict[tuple[str, ...], str] = {
     ("secrets-encrypt", "rotate-keys"): "encrypt",
+    ("secrets-encrypt", "enable"): "encrypt",
     ("token", "rotate"): "rotate",
     ("etcd-snapshot", "save"): "snapshot",
 }
@@ -117,9 +118,9 @@ def _run(command: str, options: Options) -> int:
 
             rotate(options, os.environ)
         elif command == "encrypt":
-            from kairos_testing.k3s.encryption import request_new_key
+            from kairos_testing.k3s.encryption import request_change
 
-            request_new_key(options, os.environ)
+            request_change(options, os.environ, sys.argv[2])
         elif command == "snapshot":
             from kairos_testing.k3s.snapshots import request_snapshot
 

@@ -71,6 +71,7 @@ class Api:
         self.members_are_nodes = True
         self.rotate: Callable[[str], None] = lambda new: None  # raises ErrorAnswer
         self.rotate_keys: Callable[[], None] = lambda: None  # raises ErrorAnswer
+        self.enable_encryption: Callable[[], None] = lambda: None
         self.save_snapshot: Callable[[Mapping[str, Any]], str] = lambda request: ""  # raises ErrorAnswer
         self._passwords = {"server": passwords[:1], "node": passwords[1:]}
         self.critical: Mapping[str, str] = {}

@@ -1,7 +1,7 @@
 """The key file of `--secrets-encryption`. The fake keeps and shares it as k3s does, but encrypts nothing with it.
 
 Source: k3s-io/k3s, pkg/daemons/control/deps/deps.go (genEncryptionConfigAndState), pkg/cluster/storage.go (Save) and
-pkg/server/handlers/secrets-encrypt.go (encryptionRotateKeys).
+pkg/server/handlers/secrets-encrypt.go (encryptionRotateKeys, encryptionEnable).
 """
 
 from __future__ import annotations
@@ -47,25 +47,42 @@ def read_encryption_files(directory: Path) -> dict[str, str]:
     return {name: (directory / name).read_text() for name in (CONFIG, STATE) if (directory / name).exists()}
 
 
-def request_new_key(options: Options, environment: Mapping[str, str]) -> None:
-    """`k3s secrets-encrypt rotate-keys`: ask the running server for a new key. Raises Fatal, OSError."""
+def request_change(options: Options, environment: Mapping[str, str], command: str) -> None:
+    """`k3s secrets-encrypt rotate-keys` or `enable`: ask the running server. Raises Fatal, OSError."""
     token = options.value("token") or (Places.of(options, environment).data / "server/token").read_text().strip()
     try:
         access = Access.validated(options.value("server", "https://127.0.0.1:6443"), token, "server")
-        access.ask("PUT", "/v1-k3s/encrypt/config", {"stage": "rotate_keys"})
+        access.ask(
+            "PUT", "/v1-k3s/encrypt/config", {"enable": True} if command == "enable" else {"stage": "rotate_keys"}
+        )
     except (JoinRefusal, Unreachable) as error:
         raise Fatal(f"Error: see server log for details: {error}") from None
-    print("keys rotated, reencryption finished")
+    print("secrets-encryption enabled" if command == "enable" else "keys rotated, reencryption finished")
 
 
 def rotate_keys(options: Options, directory: Path, store: Store) -> None:
     """Replace the key on this server and in the datastore. The others get it when they start. Raises ErrorAnswer."""
-    if not options.is_set("secrets-encryption"):
+    if not options.is_set("secrets-encryption") or _is_interrupted(directory):
         raise ErrorAnswer.with_status(HTTPStatus.BAD_REQUEST, "secret-encrypt error ID 1")
     config = _new_config(options.value("secrets-encryption-provider", "aescbc"))
     write_private(directory / CONFIG, config)
     write_private(directory / STATE, f"reencrypt_finished-{hashlib.sha256(config.encode()).hexdigest()}")
     store.save_credentials(read_encryption_files(directory))
+
+
+def enable_encryption(directory: Path, store: Store) -> None:
+    """If a key is there but unused, use it, and store both files. The state file stays as it is."""
+    config = json.loads((directory / CONFIG).read_text())
+    providers = config["resources"][0]["providers"]
+    if "identity" in providers[0]:
+        providers.append(providers.pop(0))
+        write_private(directory / CONFIG, json.dumps(config, separators=(",", ":")))
+        store.save_credentials(read_encryption_files(directory))
+
+
+def _is_interrupted(directory: Path) -> bool:
+    """Return True if the state file has the hash of an earlier key file. Not even a restart changes that."""
+    return not (directory / STATE).read_text().endswith(hashlib.sha256((directory / CONFIG).read_bytes()).hexdigest())
 
 
 def _new_config(provider: str) -> str:

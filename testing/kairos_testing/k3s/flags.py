@@ -205,7 +205,7 @@ def _flags(command: str) -> dict[str, Flag]:
 
 
 FLAGS = {command: _flags(command) for command in ("server", "agent", "rotate", "encrypt", "snapshot")}
-"""The flags of each command. `rotate` is `k3s token rotate`, `encrypt` is `secrets-encrypt rotate-keys`, and
+"""The flags of each command. `rotate` is `k3s token rotate`, `encrypt` is `secrets-encrypt`, and
 `snapshot` has some of `etcd-snapshot save`."""
 
 

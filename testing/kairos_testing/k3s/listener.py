@@ -213,7 +213,8 @@ class _ApiHandler(http.server.BaseHTTPRequestHandler):
         if path == "/db/snapshot" and self.command == "POST":
             return self.api.save_snapshot(body)
         if path == "encrypt/config" and self.command == "PUT":
-            self.api.rotate_keys()
+            change = self.api.enable_encryption if body.get("enable") else self.api.rotate_keys
+            change()
             return ""
         if path == "token" and self.command == "PUT":
             self.api.rotate(str(body.get("newToken", "")))

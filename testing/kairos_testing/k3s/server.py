@@ -23,7 +23,7 @@ from kairos_testing.k3s.containerd import write_containerd_config
 from kairos_testing.k3s.critical import critical_settings, mismatches
 from kairos_testing.k3s.datastore import RESET_FLAG, STARTING_ETCD, TOMBSTONE, check_not_newer
 from kairos_testing.k3s.deploy import Deployer, write_charts, write_manifests
-from kairos_testing.k3s.encryption import ensure_encryption_key, read_encryption_files, rotate_keys
+from kairos_testing.k3s.encryption import enable_encryption, ensure_encryption_key, read_encryption_files, rotate_keys
 from kairos_testing.k3s.etcd import EtcdPort, client_address, member_name, peer_url
 from kairos_testing.k3s.flags import Options
 from kairos_testing.k3s.flannel import Flannel
@@ -116,6 +116,7 @@ class Server:
         api.members_are_nodes = self.MEMBERS_ARE_NODES
         api.rotate = self._rotate
         api.rotate_keys = partial(rotate_keys, self._options, self._directory, self._store)
+        api.enable_encryption = partial(enable_encryption, self._directory, self._store)
         api.save_snapshot = partial(save_snapshot, self._options, self._directory, self._me.name)
         api.port = self._port
         api.critical = critical_settings(self._options)

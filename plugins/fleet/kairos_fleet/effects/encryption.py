@@ -144,10 +144,10 @@ class LateEncryption:
             if await asyncio.to_thread(engine.state) is KeyState.MISSING:
                 raise OperationError("Kubernetes has restarted, but has not got the key of the other masters")
         elif state is KeyState.UNFINISHED or (_ON_TRIAL not in stages.values() and self._is_first_of_all()):
-            await self._create_key(engine)
+            await self._create_key(engine, state)
         return False
 
-    async def _create_key(self, engine: SecretsEncryption) -> None:
+    async def _create_key(self, engine: SecretsEncryption, state: KeyState) -> None:
         """Create the key. If the masters have changed, restart instead: a former one may have left a key to use."""
         masters = self._masters()
         with disk_errors(f"update {self._unfinished}"):
@@ -159,6 +159,8 @@ class LateEncryption:
             if self._masters() == masters:
                 await engine.create_key()
                 self._publish(_HAS_KEY)
+        if state is KeyState.UNFINISHED:
+            await self._restart(engine)
 
     async def _restart(self, engine: SecretsEncryption) -> None:
         async with self._turns.turn("with the key for Secrets"):
