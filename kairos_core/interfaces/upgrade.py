@@ -108,6 +108,13 @@ class Upgrader(ABC):
         """Return True if this machine has the data of a member of etcd. Needed only with `etcd_versions`."""
         return False
 
+    async def observed_etcd_versions(self) -> Mapping[str, str]:
+        """Return the version of this machine's etcd data, by release: now for the installed one, and last for others.
+
+        It corrects `etcd_versions` before a master goes back. Without it, only that table decides.
+        """
+        return {}
+
     def minor_upgrade_problem(self, installed: str) -> str:
         """Return why this machine must not move to the next minor version yet, and what to do; otherwise ""."""
         return ""

@@ -14,7 +14,7 @@ import shutil
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from kairos_core.errors import EngineError
@@ -22,7 +22,7 @@ from kairos_core.interfaces.upgrade import MirrorScope, Upgrader
 from kairos_core.system.files import is_present, sync_to_disk
 from kairos_core.version import is_older, release_order, version_numbers
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
-from kairos_sdk.engine.etcd_versions import etcd_step_problem
+from kairos_sdk.engine.etcd_versions import UNREADABLE, etcd_step_problem
 from kairos_sdk.engine.foreign import Intent, refuse_foreign
 from kairos_sdk.engine.image_imports import current_copy, draft_path, put_copy
 from kairos_sdk.engine.kernel_checks import has_cgroup_v1
@@ -32,6 +32,7 @@ from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.service.definition import File, Home
 from kairos_sdk.service.installed_files import Disk
+lazy from kairos_sdk.datastore import etcd
 
 __all__ = ["BinaryUpgrader"]
 
@@ -41,6 +42,10 @@ BINARIES = "/usr/local/bin"
 _OS_BINARIES = "/usr/bin"
 _NAME = re.compile(r"\w[\w.+-]{0,63}", re.ASCII)
 _IMAGES = "kairos-upgrade-"
+_OBSERVED_RELEASES = 4
+"""Earlier releases whose version of etcd is kept. An undo needs the last, and each goes into the inventory."""
+_READ_ATTEMPTS = 3
+"""A running etcd may reuse a page of its database while it is being read."""
 _NEEDS_CGROUP_V2 = (1, 35)
 _CGROUP_V1 = (
     "it has cgroup v1, which 1.35 refuses. Boot it with systemd.unified_cgroup_hierarchy=1, or use kairos apply to {}"
@@ -54,12 +59,14 @@ _KUBELET_SETTINGS = ("etc/rancher/k3s/config.yaml", "etc/rancher/k3s/config.yaml
 class _Record:
     """The saved state of upgrades: the installed version and the previous version.
 
-    `programs` lists the binaries to delete when the engine is removed.
+    `programs` lists the binaries to delete when the engine is removed. `etcd` has the version of etcd's data at the
+    time when each release was replaced by a newer one.
     """
 
     version: str = ""
     previous: str = ""
     programs: tuple[str, ...] = ()
+    etcd: Mapping[str, str] = field(default_factory=dict)
 
 
 class BinaryUpgrader(Upgrader):
@@ -80,6 +87,8 @@ class BinaryUpgrader(Upgrader):
     """The directory, within the engine's data directory, whose image archives the engine imports while it runs."""
     etcd_directory = ""
     """The directory, within the engine's data directory, that exists only on a member of etcd."""
+    etcd_database = ""
+    """The database file of that etcd, within the same directory. It tells which version of etcd has written it."""
 
     def __init__(
         self, disk: Disk, home: Home, *, arguments: Sequence[str] = (), mirror: Callable[[], MirrorScope] | None = None
@@ -161,7 +170,24 @@ class BinaryUpgrader(Upgrader):
 
     def has_etcd(self) -> bool:
         data = self.disk.state().data_directory
-        return bool(data and self.etcd_directory) and os.path.exists(self.disk.path(f"{data}/{self.etcd_directory}"))
+        with datastore_errors("look for the data of etcd"):
+            return bool(data and self.etcd_directory) and is_present(self.disk.path(f"{data}/{self.etcd_directory}"))
+
+    async def observed_etcd_versions(self) -> Mapping[str, str]:
+        if not (version := await asyncio.to_thread(self._etcd_data_version)):
+            return {}
+        record = self._record()
+        return {**record.etcd, await self._working_version() or record.version: version}
+
+    def _etcd_data_version(self) -> str:
+        """Return the version of etcd's data, which may be `UNREADABLE`, or "" on a machine without it. Blocks."""
+        for _ in range(_READ_ATTEMPTS):
+            with suppress(EngineError, OSError, ValueError):
+                if not (self.etcd_database and self.has_etcd()):
+                    return ""
+                database = self.disk.path(f"{self.disk.state().data_directory}/{self.etcd_database}")
+                return ".".join(map(str, etcd.version_of(database)))
+        return UNREADABLE
 
     def minor_upgrade_problem(self, installed: str) -> str:
         if (numbers := release_order(installed)) and self.has_etcd():
@@ -343,6 +369,9 @@ class BinaryUpgrader(Upgrader):
         installed = dict.fromkeys((*record.programs, *sources))
         names = tuple(name for name in installed if not own.endswith(f"{BINARIES}/{name}"))
         record = replace(record, version=version, previous=replaced or record.previous, programs=names)
+        if is_older(replaced, version) and (data := self._etcd_data_version()) not in ("", UNREADABLE):
+            earlier = [each for each in record.etcd.items() if each[0] != replaced]
+            record = replace(record, etcd=dict([*earlier, (replaced, data)][-_OBSERVED_RELEASES:]))
         self.disk.write(File(self._file, json.dumps(asdict(record))))
         for name, source in sources.items():
             target = self.disk.path(f"{BINARIES}/{name}")
@@ -353,7 +382,12 @@ class BinaryUpgrader(Upgrader):
     def _record(self) -> _Record:
         try:
             saved = json.loads(self.disk.read(self._file) or "{}")
-            return _Record(saved.get("version", ""), saved.get("previous", ""), tuple(saved.get("programs", ())))
+            return _Record(
+                version=saved.get("version", ""),
+                previous=saved.get("previous", ""),
+                programs=tuple(saved.get("programs", ())),
+                etcd=dict(saved.get("etcd", {})),
+            )
         except ValueError, TypeError, AttributeError:
             raise EngineError(f"{self._file} is damaged. Remove it, and upgrade Kubernetes again.") from None
 

@@ -1,4 +1,4 @@
-"""k3s has changed etcd's minor version within 1.33. Real agents in virtual time."""
+"""k3s has changed etcd's minor version within 1.33, and may do so again. Real agents in virtual time."""
 
 import asyncio
 
@@ -7,7 +7,8 @@ from kairos_fleet.cli import upgrade_kubernetes
 from kairos_fleet.client import etcd_versions
 
 from kairos_testing.agents import CONFIG, Agent, Network, until
-from kairos_testing.k3s import running_version, server
+from kairos_testing.k3s import requirements, running_version, server
+from kairos_testing.k3s.log import Fatal
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
 from tests.virtual_runs import run
 
@@ -16,6 +17,8 @@ pytestmark = pytest.mark.simulation
 ETCD_3_5_21 = "v1.33.6+k3s1"
 ETCD_3_5_26 = "v1.33.10+k3s1"
 ETCD_3_6 = "v1.33.13+k3s1"
+UNKNOWN_OLD = "v1.38.5+k3s1"
+UNKNOWN_NEW = "v1.38.9+k3s1"
 KEY_FILE = "/etc/kairos/operator.key"
 KEY = {"KAIROS_OPERATOR_KEY": KEY_FILE}
 
@@ -95,6 +98,52 @@ async def fail_and_undo(lab, is_reported):
 @pytest.mark.parametrize("is_reported", [True, False])
 def test_only_a_restore_takes_a_master_back_to_an_older_etcd(is_reported):
     assert run(fail_and_undo, is_reported, seed=1).result == ETCD_3_5_26
+
+
+def invent_etcd(first_patch):
+    """Let a patch release that Kairos does not know bring etcd 3.8. Call it only in the scenario's process."""
+    requirements._ETCD_BY_BRANCH[38] = {(0, 0): (7, 4), (first_patch, 1): (8, 0)}
+    requirements._OLDEST_PREDECESSOR[8] = (7, 0)
+
+
+async def undo_unknown_release(lab, first_patch, fails):
+    invent_etcd(first_patch)
+    serve = server.serve_kubelet_health
+    server.serve_kubelet_health = lambda options: (fails and running_version() == UNKNOWN_NEW) or serve(options)
+    cluster = await Cluster().form(lab, UNKNOWN_OLD, has_etcd=True)
+    await cluster.upgrade(UNKNOWN_NEW, code=int(fails))
+    is_rolled_back = cluster.engine.running(cluster.node).version == UNKNOWN_OLD
+    is_restored = "This restores the backup" in await cluster.kairos("rollout undo --yes")
+    assert await cluster.ready_version() == UNKNOWN_OLD
+    return is_rolled_back, is_restored
+
+
+@pytest.mark.parametrize("fails", [True, False])
+def test_data_of_an_etcd_that_no_table_has_goes_back_only_with_a_restore(fails):
+    assert run(undo_unknown_release, 9, fails, seed=1).result == (False, True)
+
+
+@pytest.mark.parametrize("fails", [True, False])
+def test_an_unknown_release_with_the_same_etcd_needs_no_restore(fails):
+    assert run(undo_unknown_release, 2, fails, seed=1).result == (fails, False)
+
+
+async def fail_before_etcd_starts(lab):
+    check = server.check
+
+    def refuse(options, directory):
+        if running_version() == ETCD_3_6:
+            raise Fatal("flag provided but not defined")
+        check(options, directory)
+
+    server.check = refuse
+    cluster = await Cluster().form(lab, ETCD_3_5_26, has_etcd=True)
+    await cluster.upgrade(ETCD_3_6, code=1)
+    return await cluster.ready_version()
+
+
+def test_a_master_is_rolled_back_if_the_newer_etcd_has_not_touched_its_data():
+    assert run(fail_before_etcd_starts, seed=1).result == ETCD_3_5_26
 
 
 async def upgrade_and_undo_with_sqlite(lab, is_reported):

@@ -42,6 +42,7 @@ class K0sUpgrader(BinaryUpgrader):
     import_directory = "images"
     etcd_versions = _ETCD_VERSIONS
     etcd_directory = "etcd/member"
+    etcd_database = f"{etcd_directory}/snap/db"
     first_build = "k0s.0"
     cgroup_v1_fix = "add --kubelet-extra-args=--fail-cgroupv1=false to k0s.args and k0s-worker.args"
 

@@ -60,6 +60,7 @@ class K3sUpgrader(BinaryUpgrader):
     import_directory = IMPORTS
     etcd_versions = _ETCD_VERSIONS
     etcd_directory = "server/db/etcd/member"
+    etcd_database = f"{etcd_directory}/snap/db"
 
     def __init__(
         self,

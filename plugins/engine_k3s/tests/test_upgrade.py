@@ -11,8 +11,10 @@ from kairos_engine_k3s.release import assets_of
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
 from kairos_core import EngineError
+from kairos_sdk.engine.etcd_versions import can_open_data
 from kairos_sdk.engine.os_version import examine_os_version, use_os_version
 from kairos_sdk.service.definition import File
+from kairos_testing.database_files import write_database
 
 OLD, NEW = "v1.33.4+k3s1", "v1.34.3+k3s1"
 
@@ -89,7 +91,7 @@ def test_a_master_with_etcd_needs_etcd_3_5_26_before_k3s_1_34(upgrader, tmp_path
 def test_a_master_with_etcd_needs_etcd_3_6_11_before_k3s_1_37(upgrader, tmp_path):
     upgrader.disk.remember(data_directory="/data")
     (tmp_path / "data/server/db/etcd/member").mkdir(parents=True)
-    assert "v1.36.2+k3s1" in upgrader.minor_upgrade_problem("v1.36.1+k3s1")
+    assert upgrader.minor_upgrade_problem("v1.36.1+k3s1").endswith("kairos upgrade kubernetes v1.36")
     assert not any(map(upgrader.minor_upgrade_problem, ("v1.36.2+k3s1", "v1.36.10+k3s1", "v1.37.0+k3s1")))
 
 
@@ -197,3 +199,45 @@ async def test_the_images_that_were_given_with_k3s_belong_only_to_its_version(tm
     await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
     await upgrader.switch(NEW)
     assert (set(await upgrader.local_files()), upgrader.has_copied_images()) == ({"k3s"}, True)
+
+
+@pytest.fixture
+def database(upgrader, tmp_path):
+    """The data of a master's etcd, which is newer than any that the table has."""
+    upgrader.disk.remember(data_directory="/data")
+    path = tmp_path / "data" / upgrader.etcd_database
+    write_database(path, "", "{}", etcd="3.9.0")
+    return path
+
+
+async def can_go_back(upgrader):
+    return can_open_data(upgrader.etcd_versions, await upgrader.observed_etcd_versions(), NEW, OLD)
+
+
+async def test_a_master_can_go_back_until_the_version_of_its_data_rises(upgrader, database, tmp_path):
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    await upgrader.switch(NEW)
+    assert await can_go_back(upgrader)
+    write_database(database, "", "{}", etcd="3.10.0")
+    await upgrader.switch(NEW)  # as in a second attempt
+    assert not await can_go_back(K3sEngine(root=tmp_path).upgrader())
+
+
+@pytest.mark.parametrize("is_before", [True, False])
+async def test_a_master_whose_data_could_not_be_read_cannot_go_back(upgrader, database, tmp_path, is_before):
+    intact = database.read_bytes()
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    database.write_bytes(b"damaged" if is_before else intact)
+    await upgrader.switch(NEW)
+    database.write_bytes(intact if is_before else b"damaged")
+    assert not await can_go_back(upgrader)
+
+
+async def test_a_disk_that_cannot_be_read_does_not_pass_as_one_without_etcd(upgrader, database, tmp_path):
+    await upgrader.stage(NEW, {"k3s": program(tmp_path / "new", NEW)})
+    await upgrader.switch(NEW)
+    shutil.rmtree(tmp_path / "data")
+    (tmp_path / "data").symlink_to("data")  # fails for root too
+    with pytest.raises(EngineError, match="cannot look for the data of etcd"):
+        upgrader.has_etcd()
+    assert not await can_go_back(upgrader)

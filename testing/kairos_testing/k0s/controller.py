@@ -10,6 +10,8 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
+from kairos_core.version import version_numbers
+from kairos_testing.database_files import write_database
 from kairos_testing.k0s import VERSION
 from kairos_testing.k0s.flags import K0sOptions
 from kairos_testing.k0s.kubelet import profile_data, save_kubelet_config, save_profile, share_node_password
@@ -31,6 +33,7 @@ NO_CREDENTIALS = "the server has asked for the client to provide credentials"
 UNKNOWN_AUTHORITY = "tls: failed to verify certificate: x509: certificate signed by unknown authority"
 
 _ETCD = "etcd/member/snap/db"
+_ETCD_VERSION = "3.6.0" if version_numbers(VERSION) >= (1, 34) else "3.5.0"
 
 
 class _Controller(Server):
@@ -58,7 +61,7 @@ class _Controller(Server):
         for name in ("ca.key", "ca.crt"):
             write_private(front.pki / name, (self._tls / f"server-{name}").read_text())
         if self._kind == "etcd":
-            write_private(front.data / _ETCD, "")
+            write_database(front.data / _ETCD, "", "{}", etcd=_ETCD_VERSION)
         was_balanced = is_load_balanced(self._store.copy())
         is_balanced = bool(self._network.get("nodeLocalLoadBalancing", {}).get("enabled"))
         if is_balanced and not was_balanced:

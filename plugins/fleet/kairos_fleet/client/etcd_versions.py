@@ -8,12 +8,22 @@ from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.client.supported_versions import find_upgrader
 from kairos_fleet.rollout.planning import Machine
+from kairos_sdk.engine.etcd_versions import with_observed
 
 
 def etcd_versions(client: RolloutClient, engine: str) -> Mapping[str, str]:
-    """Return the engine's `Upgrader.etcd_versions`, or none for another datastore. Raises KairosError."""
+    """Return the engine's `Upgrader.etcd_versions`, corrected by what the masters' data shows. Raises KairosError.
+
+    With another datastore, the result is empty.
+    """
     upgrader = find_upgrader(engine)
-    return upgrader.etcd_versions if upgrader and upgrader.etcd_versions and _has_etcd(client) else {}
+    if not (upgrader and upgrader.etcd_versions and _has_etcd(client)):
+        return {}
+    known = upgrader.etcd_versions
+    inventory = client.api.get("inventory")
+    for master in (each for each in client.machines() if each.is_master):
+        known = with_observed(known, inventory.get(str(master.peer), {}).get("etcd", {}))
+    return known
 
 
 def _has_etcd(client: RolloutClient) -> bool:

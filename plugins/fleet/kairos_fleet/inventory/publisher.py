@@ -48,6 +48,9 @@ FIRST_RETRY = 10.0
 MAX_PLUGINS = 200
 """Names that are read from each of a peer's lists of plugins."""
 
+MAX_RELEASES = 16
+"""Releases whose version of etcd is read from a peer's inventory."""
+
 MAX_SEEDS = 16
 """Addresses of a machine's `p2p.peers` that are published, for the plan of a removal."""
 
@@ -68,7 +71,8 @@ class Inventory:
         """Publish the inventory, and again whenever Kubernetes becomes ready, since it may have been upgraded."""
         if self._host.engine is None:  # such as a bridge
             return
-        tasks = [asyncio.create_task(work) for work in (watch_reboot_required(self.add), self._follow_kubernetes())]
+        works = (watch_reboot_required(self.add), self._follow_kubernetes(), self._follow_etcd())
+        tasks = [asyncio.create_task(work) for work in works]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -93,8 +97,33 @@ class Inventory:
             retry = 2 * retry if is_ready and self._is_ready() else FIRST_RETRY
             await self._host.wait_until(self._is_ready)
 
+    async def _follow_etcd(self) -> None:
+        """Read the version of etcd's data whenever Kubernetes changes its state, and then ever less often.
+
+        It rises some seconds after the last member has been upgraded, even if Kubernetes never becomes ready.
+        """
+        pause = FIRST_RETRY
+        while True:
+            state = self._host.engine_state
+            with suppress(KairosError):
+                await self.observe_etcd()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._host.wait_until(lambda: self._host.engine_state is not state)  # noqa: B023 - at once
+            pause = 2 * pause if self._host.engine_state is state else FIRST_RETRY
+
+    async def observe_etcd(self) -> Mapping[str, str]:
+        """Publish and return `Upgrader.observed_etcd_versions`, from which an undo is planned. Raises KairosError."""
+        upgrader = self._host.engine.upgrader() if self._host.engine else None
+        observed = dict(await upgrader.observed_etcd_versions()) if upgrader else {}
+        if observed or "etcd" in self._added:
+            self.add("etcd", observed)
+        return observed
+
     async def refresh(self) -> None:
         """Publish the inventory after a change of version. `run` misses a restart between two of its checks."""
+        with suppress(KairosError):
+            await self.observe_etcd()
         self._publish(await self._read_version())
 
     def add(self, name: str, value: Any) -> None:
@@ -213,6 +242,7 @@ def _read(peer: PeerId, entry: Mapping[str, Any]) -> Machine:
         omitted_plugins=_plugin_names(entry.get("omitted_plugins")),
         plugin_versions=_plugin_versions(entry.get("plugin_versions")),
         seeds=tuple(clean(each, 260) for each in seeds[:MAX_SEEDS]) if isinstance(seeds, list) else (),
+        etcd=_etcd_versions(entry.get("etcd")),
         details=details,
         **texts,
     )
@@ -226,6 +256,12 @@ def _plugin_names(value: object) -> tuple[str, ...]:
 def _plugin_versions(value: object) -> dict[str, str]:
     versions = value if isinstance(value, dict) else {}
     return {name: clean(versions[name], 40) for name in _plugin_names(list(versions))}
+
+
+def _etcd_versions(value: object) -> dict[str, str]:
+    pairs = list(value.items())[:MAX_RELEASES] if isinstance(value, dict) else []
+    texts = ((clean(release, 40), clean(version, 20)) for release, version in pairs)
+    return {release: version for release, version in texts if version_numbers(release) and version_numbers(version)}
 
 
 def _details(entry: Mapping[str, Any]) -> dict[str, str | int]:

@@ -55,6 +55,7 @@ class Machine:
     omitted_plugins: tuple[str, ...] = ()
     seeds: tuple[str, ...] = ()  # its p2p.peers
     plugin_versions: Mapping[str, str] = field(default_factory=dict, hash=False)
+    etcd: Mapping[str, str] = field(default_factory=dict, hash=False)  # see `Upgrader.observed_etcd_versions`
     details: Mapping[str, str | int] = field(default_factory=dict, hash=False)
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from kairos_core import EngineError, EngineState, KairosError, Upgrader
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.model import READY_TIMEOUT
-from kairos_core.version import release_order
+from kairos_core.version import is_older, release_order
 from kairos_fleet.definition.differences import version_remedy
 from kairos_fleet.definition.kept_release import blob_of, find_local_file
 from kairos_fleet.definition.kubernetes_target import (
@@ -35,7 +35,7 @@ from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
 from kairos_fleet.rollout.state import Step
 from kairos_sdk.blobs.store import Blob
-from kairos_sdk.engine.etcd_versions import etcd_step_problem, is_etcd_downgrade
+from kairos_sdk.engine.etcd_versions import can_open_data, etcd_step_problem, with_observed
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
 
@@ -81,7 +81,10 @@ class KubernetesUpgrade(Action):
             return Need.NOTHING
         if installed and self._is_master():
             minor_problem = upgrader.minor_upgrade_problem(installed)
-            if problem := step_problem(installed, target.version, minor_problem, _etcd_versions(upgrader)):
+            etcd = _etcd_versions(upgrader)
+            if is_older(target.version, installed):
+                etcd = with_observed(etcd, await self._fleet.inventory.observe_etcd())
+            if problem := step_problem(installed, target.version, minor_problem, etcd):
                 raise OperationError(problem)
         has_new_images = False
         if installed == target.version:
@@ -111,9 +114,7 @@ class KubernetesUpgrade(Action):
         before = self._version_before(order)
         if before in ("", target.version):
             raise OperationError("the machine has no earlier version of Kubernetes to return to")
-        is_minor = minor_of(before) != minor_of(target.version)
-        etcd = _etcd_versions(self._upgrader(target))
-        if self._is_master() and (is_minor or is_etcd_downgrade(etcd, target.version, before)):
+        if self._is_master() and not await self._keeps_data(target, before):
             raise OperationError(
                 f"cannot downgrade a master to {before}. To restore the backup from before, and lose later "
                 "changes: kairos rollout undo"
@@ -121,6 +122,15 @@ class KubernetesUpgrade(Action):
         # The old binaries come first: without a working kubelet, kubeadm cannot change the control plane.
         if await self._change(order, before, migrates=False):
             await self._upgrader(target).migrate(before)
+
+    async def _keeps_data(self, target: Target, before: str) -> bool:
+        """Return True if this master can return to the version `before` with the data that it has now."""
+        observed = await self._fleet.inventory.observe_etcd()
+        if minor_of(before) != minor_of(target.version):
+            return False
+        upgrader = self._upgrader(target)
+        releases = upgrader.etcd_versions if observed else _etcd_versions(upgrader)  # `has_etcd` fails with the disk
+        return can_open_data(releases, observed, target.version, before)
 
     def files(self, order: Order) -> Collection[str]:
         return [digest for each in (order.target, order.previous) if each for digest in _digests(each)]
