@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from kairos_core.interfaces.changes import SettingChange
     from kairos_core.interfaces.cluster_settings import ClusterSettings
     from kairos_core.interfaces.drainer import Drainer
+    from kairos_core.interfaces.running_pods import RunningPods
     from kairos_core.interfaces.secrets_encryption import SecretsEncryption
     from kairos_core.settings import SecretStr
 
@@ -230,6 +231,10 @@ class Engine(ABC):
         An engine whose only such setting is `NodePlan.datastore` need not implement this.
         """
         return False
+
+    def running_pods(self) -> RunningPods | None:
+        """Return the object that stops this machine's pods during a restore, or None if the engine cannot."""
+        return None
 
     def backup_test(self) -> BackupTest | None:
         """Return the object that starts an API server on a backup, or None if the engine cannot."""

@@ -11,7 +11,7 @@ import hashlib
 import shutil
 import struct
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import aclosing
 from pathlib import Path
 from typing import BinaryIO
@@ -95,6 +95,14 @@ def version_of(snapshot: Path) -> tuple[int, ...]:
     with snapshot.open("rb") as file:
         facts = {entry.key: entry.value for entry in BoltFile(file).entries(b"cluster")}
     return tuple(map(int, facts.get(b"clusterVersion", b"").split(b".")))
+
+
+def changes(snapshot: Path, prefixes: tuple[str, ...]) -> Iterator[tuple[str, bytes]]:
+    """Yield the keys with these prefixes and their values, oldest first. A deletion has an empty value."""
+    with snapshot.open("rb") as file:
+        for entry in BoltFile(file).entries(b"key"):
+            if (key := protobuf_field(entry.value, 1).decode(errors="replace")).startswith(prefixes):
+                yield key, protobuf_field(entry.value, 5)
 
 
 def copy_for_restore(snapshot: Path, target: Path) -> int:

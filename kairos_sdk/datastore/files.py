@@ -14,6 +14,7 @@ from kairos_core.interfaces.datastore import EXTERNAL, Snapshot
 from kairos_core.system.files import is_present, sync_to_disk
 from kairos_sdk.datastore import etcd, external, sqlite
 from kairos_sdk.datastore.operations import datastore_errors, finish_in_thread
+from kairos_sdk.datastore.stored_workloads import PREFIXES, StoredWorkloads, read_workloads
 from kairos_sdk.host.files import file_digest
 from kairos_sdk.host.trees import delete_trees
 
@@ -131,6 +132,12 @@ class SnapshotFiles:
     async def etcd_version(self) -> tuple[int, ...]:
         """Return the version of the etcd that wrote the data, such as (3, 6, 0)."""
         return await finish_in_thread(etcd.version_of, self._data)
+
+    async def workloads(self) -> StoredWorkloads:
+        """Return the pods and the applications in the data. An external database, or another kind, gives none."""
+        if self.kind not in _FORMATS:
+            return StoredWorkloads()
+        return await finish_in_thread(read_workloads, _FORMATS[self.kind].changes(self._data, PREFIXES))
 
     async def export_data(self, target: Path) -> None:
         """Copy the snapshot's data to `target` for a restore.

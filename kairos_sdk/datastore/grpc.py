@@ -1,4 +1,4 @@
-"""Makes gRPC calls with small requests. k3s' etcd speaks nothing else on its client port.
+"""Makes gRPC calls with small requests. k3s' etcd and container runtimes speak nothing else.
 
 A gRPC library would add a large binary dependency for a few calls.
 Sources: RFC 9113 (HTTP/2), RFC 7541 section 6.2.2 (literal headers), grpc's PROTOCOL-HTTP2, protobuf.dev (encoding).
@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import ssl
-from collections.abc import AsyncGenerator, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Sequence
 from contextlib import aclosing
+from functools import partial
 from pathlib import Path
 
 from kairos_sdk.host.loopback import on_loopback
@@ -32,6 +33,8 @@ _END_HEADERS = 4
 
 _PREFIX = 5  # of a message: whether it is compressed, and its length
 
+type _Connect = Callable[[], Awaitable[tuple[asyncio.StreamReader, asyncio.StreamWriter]]]
+
 
 class RefusedError(OSError):
     """The server has answered with an error. Its text is compressed, and is not decoded."""
@@ -49,18 +52,34 @@ def tls_context(credentials: Sequence[Path], protocol: str = "h2") -> ssl.SSLCon
 
 async def call(port: int, context: ssl.SSLContext, method: str, request: bytes) -> bytes:
     """Call a method on this machine, and return the answer. Raises OSError. The caller sets a timeout."""
-    async with aclosing(stream(port, context, method, request)) as answers:
+    return await _first(stream(port, context, method, request))
+
+
+async def call_socket(path: Path, method: str, request: bytes) -> bytes:
+    """Like `call`, for a server on a Unix socket."""
+    connect = partial(asyncio.open_unix_connection, path)
+    return await _first(_answers(connect, ("http", "localhost"), method, request))
+
+
+def stream(port: int, context: ssl.SSLContext, method: str, request: bytes) -> AsyncGenerator[bytes]:
+    """Like `call`, but yield all answers. An error of the server ends them like a success."""
+    connect = partial(on_loopback, lambda host: asyncio.open_connection(host, port, ssl=context))
+    return _answers(connect, ("https", f"localhost:{port}"), method, request)
+
+
+async def _first(answers: AsyncGenerator[bytes]) -> bytes:
+    async with aclosing(answers):
         async for answer in answers:
             return answer
     raise RefusedError("it has refused the request")
 
 
-async def stream(port: int, context: ssl.SSLContext, method: str, request: bytes) -> AsyncGenerator[bytes]:
-    """Like `call`, but yield all answers. An error of the server ends them like a success."""
-    headers = {":method": "POST", ":scheme": "https", ":path": method, ":authority": f"localhost:{port}"}
+async def _answers(connect: _Connect, origin: tuple[str, str], method: str, request: bytes) -> AsyncGenerator[bytes]:
+    scheme, authority = origin
+    headers = {":method": "POST", ":scheme": scheme, ":path": method, ":authority": authority}
     headers |= {"content-type": "application/grpc", "te": "trailers"}
     block = b"".join(b"\0" + _text(name) + _text(value) for name, value in headers.items())
-    reader, writer = await on_loopback(lambda host: asyncio.open_connection(host, port, ssl=context))
+    reader, writer = await connect()
     try:
         writer.write(_PREFACE + _frame(_SETTINGS, 0, 0, b"") + _frame(_HEADERS, _END_HEADERS, 1, block))
         writer.write(_frame(_DATA, _END_STREAM, 1, len(request).to_bytes(_PREFIX) + request))
@@ -86,13 +105,15 @@ async def stream(port: int, context: ssl.SSLContext, method: str, request: bytes
         writer.transport.abort()
 
 
-def encode(*numbers: int) -> bytes:
-    """Return a message whose fields 1, 2, … are these non-negative integers."""
-    message = bytearray()
-    for field, number in enumerate(numbers, 1):
-        groups = [number >> shift & 0x7F for shift in range(0, max(1, number.bit_length()), 7)]
-        message += bytes([field << 3, *(group | 0x80 for group in groups[:-1]), groups[-1]])
-    return bytes(message)
+def encode(*values: int | bytes) -> bytes:
+    """Return a message whose fields 1, 2, … are these bytes and non-negative integers."""
+    message = b""
+    for field, value in enumerate(values, 1):
+        if isinstance(value, bytes):
+            message += _encode_varint(field << 3 | 2) + _encode_varint(len(value)) + value
+        else:
+            message += _encode_varint(field << 3) + _encode_varint(value)
+    return message
 
 
 def integers(message: bytes) -> dict[int, int]:
@@ -106,7 +127,7 @@ def parts(message: bytes, number: int) -> list[bytes]:
 
 
 def _fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
-    """Yield each field. etcd's answers have only integers, and values with a length."""
+    """Yield each field. The answers have only integers, and values with a length."""
     while message:
         key, message = _varint(message)
         value, message = _varint(message)
@@ -115,6 +136,11 @@ def _fields(message: bytes) -> Iterator[tuple[int, int | bytes]]:
             message = message[value:]
         else:
             yield key >> 3, value
+
+
+def _encode_varint(number: int) -> bytes:
+    groups = [number >> shift & 0x7F for shift in range(0, max(1, number.bit_length()), 7)]
+    return bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
 
 
 def _varint(data: bytes) -> tuple[int, bytes]:

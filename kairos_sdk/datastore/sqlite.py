@@ -43,6 +43,15 @@ def cluster_uid(snapshot: Path) -> str:
     return uid_of(None if is_deleted else stored)
 
 
+def changes(snapshot: Path, prefixes: tuple[str, ...]) -> Iterator[tuple[str, bytes]]:
+    """Yield the keys with these prefixes and their values, oldest first. A deletion has an empty value."""
+    query = "SELECT name, CAST(value AS BLOB), deleted FROM kine WHERE name GLOB ? ORDER BY id"
+    with _open(snapshot, "immutable=1") as connection:
+        for prefix in prefixes:
+            for key, stored, is_deleted in connection.execute(query, (f"{prefix}*",)):
+                yield key, b"" if is_deleted else stored or b""
+
+
 def copy_for_restore(snapshot: Path, target: Path) -> int:
     """Copy a snapshot, advance its revision (see `restored_revision`), and return that.
 

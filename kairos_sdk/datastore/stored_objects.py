@@ -16,7 +16,8 @@ _REVISIONS_PER_SECOND = 100_000
 _MIN_STEP = 1_000_000
 """A restored datastore is at least this many revisions ahead of its snapshot."""
 
-_PROTOBUF = b"k8s\0"
+PROTOBUF = b"k8s\0"
+"""The first bytes of an object that is not stored as JSON."""
 
 
 def restored_revision(latest: int, unix_now: float) -> int:
@@ -37,8 +38,8 @@ def uid_of(stored: bytes | None) -> str:
     if not stored:
         raise ValueError("the snapshot contains no Kubernetes cluster")
     try:
-        if stored.startswith(_PROTOBUF):  # Unknown.raw, Namespace.metadata, ObjectMeta.uid
-            uid = protobuf_field(protobuf_field(protobuf_field(stored[len(_PROTOBUF) :], 2), 1), 5).decode()
+        if stored.startswith(PROTOBUF):  # Unknown.raw, Namespace.metadata, ObjectMeta.uid
+            uid = protobuf_field(protobuf_field(protobuf_field(stored[len(PROTOBUF) :], 2), 1), 5).decode()
         else:
             uid = json.loads(stored)["metadata"]["uid"]
     except ValueError, KeyError, TypeError:

@@ -41,6 +41,8 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
     with suppress(OSError, ValueError):
         before = read_intact(file).decode()
     try:
+        if cluster.origin:  # first, because other settings restart the agent
+            await fleet.restored_pods.before_start(cluster)
         # Without the file, as after damage, a Kubernetes that is already installed must not restart.
         is_restoring = is_master and bool(cluster.origin) and not cluster.has_data and before != place
         if is_restoring or before not in (None, place) or await host.engine.service() is None:

@@ -46,6 +46,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.retention import RetentionSettings
+lazy from kairos_fleet.restore.pods import RestoredPods
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
@@ -122,6 +123,8 @@ class Fleet:
             "master-check": self.new_masters.serve_check,
             "master-needs": self.new_masters.serve_needs,
             "master-files": self.new_masters.serve_files,
+            "running-pods": lambda stream, request: self.restored_pods.serve(stream, request),  # noqa: PLW0108 - lazy
+            "stop-pods": lambda stream, request: self.restored_pods.serve(stream, request),  # noqa: PLW0108 - lazy
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),
@@ -136,6 +139,11 @@ class Fleet:
         from kairos_fleet.remote.relay import Relay  # noqa: PLC0415
 
         return Relay(Answers(self.host, self.settings.accepts, self.etcd))
+
+    @cached_property
+    def restored_pods(self) -> RestoredPods:
+        """The steps that stop pods during a restore. Loaded on first use."""
+        return RestoredPods(self)
 
     @cached_property
     def usage(self) -> Usage:

@@ -38,12 +38,14 @@ class Task(StrEnum):
     STAGE = "stage"  # fetch, decrypt and check a backup
     FINAL_BACKUP = "final-backup"  # back up a paused master
     PREPARE_GROWTH = "prepare-growth"
+    CHECK_APPLICATIONS = "check-applications"  # wait until those of the restored backup answer
 
 
 WORK = {
     Task.STAGE: "fetch and check the backup",
     Task.FINAL_BACKUP: "stop its API server and back up its data",
     Task.PREPARE_GROWTH: "back up its data and prepare its datastore",
+    Task.CHECK_APPLICATIONS: "check that the applications answer",
 }
 """What a node does for each task, for messages."""
 
@@ -76,6 +78,7 @@ class Request:
     With `expects_no_objects`, the command has told the user that the objects are in an external database.
 
     A FINAL_BACKUP without `has_lease` comes from a command that will not ask for a hold, so it holds the pause itself.
+    CHECK_APPLICATIONS fails after `timeout` seconds.
     """
 
     id: str
@@ -91,6 +94,7 @@ class Request:
     operation: Operation = Operation.RESTORE
     expects_no_objects: bool = False
     has_lease: bool = False
+    timeout: int = 0
 
     def to_json(self) -> dict[str, Any]:
         names = {"task": self.task.value, "operation": self.operation.value}
@@ -126,6 +130,7 @@ class Request:
                     operation=next((each for each in Operation if each == rest.get("operation")), Operation.RESTORE),
                     expects_no_objects=rest.get("expects_no_objects") is True,
                     has_lease=rest.get("has_lease") is True,
+                    timeout=seconds if type(seconds := rest.get("timeout")) is int else 0,
                 )
         return None
 
@@ -139,7 +144,7 @@ class Request:
 class Progress:
     """A node's published restore progress: its control plane's state, and its answer to the last request.
 
-    `message` is the reason of a failure, or the result of a task that is done. `code` tells programs the
+    `message` is the reason of a failure, the result of a task, or what it waits for. `code` tells programs the
     reason: `NO_RELEASE`, or "other". It is empty without a failure.
     A master `is_starting` until its Kubernetes is ready for the first time in this generation.
 

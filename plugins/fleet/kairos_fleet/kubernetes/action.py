@@ -76,6 +76,8 @@ class KubernetesUpgrade(Action):
             if self._fleet.definitions.observer.refused_version:
                 return Need.NOTHING  # it will not start, and `kairos apply` repairs no machine that is still preparing
             await asyncio.sleep(FIRST_START_POLL)  # no turn waits for a machine that joined later
+        if order.origin and self._is_master():  # it gets the version when it rejoins, together with the restored data
+            await self._host.wait_until(lambda: self._has_rejoined() or not self._is_master())
         installed = await upgrader.installed()
         if installed and self._is_unasked_downgrade(installed, target):
             return Need.NOTHING
@@ -390,6 +392,10 @@ class KubernetesUpgrade(Action):
 
     def _is_master(self) -> bool:
         return self._host.cluster is not None and self._host.me.peer in self._host.cluster.masters
+
+    def _has_rejoined(self) -> bool:
+        cluster = self._host.cluster
+        return cluster is not None and cluster.has_data and self._host.engine_state is EngineState.READY
 
     def _version_before(self, order: Order) -> str:
         """Return the Kubernetes version that this machine had before it first attempted this upgrade, or ""."""

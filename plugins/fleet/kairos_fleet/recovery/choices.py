@@ -106,15 +106,15 @@ def choose_target(cluster: Cluster, spares: Collection[str], known: Collection[s
     raise ControlError("no node is online to restore the cluster on. Start one, then check: kairos status")
 
 
-def returning_masters(cluster: Cluster, former: Collection[str], target: Machine) -> list[Machine]:
-    """Choose the `former` masters that are promoted again after a restore on `target`.
+def returning_masters(cluster: Cluster, target: Machine) -> list[Machine]:
+    """Choose the other masters that remain masters after a restore on `target`.
 
     They are online, and do not make the cluster larger than it was. An even number of etcd members survives no more
-    failures than one fewer, so that one stays a worker.
+    failures than one fewer, so that one becomes a worker.
     """
-    online = [each for each in cluster.machines if each.peer in former and each.alive and each.role != "none"]
+    online = [each for each in cluster.masters if each.alive and each.role != "none"]
     others = sorted((each for each in online if each.peer != target.peer), key=lambda each: each.name)
-    count = min(len(others), max(len(former) - 1, 0))
+    count = min(len(others), max(len(cluster.master_peers) - 1, 0))
     return others[: count if cluster.has_external_datastore else count - count % 2]
 
 

@@ -54,12 +54,9 @@ class Colleagues:
             lines.append(f"- Revoked kubeconfigs stay revoked: those of {_names(revoked)}.")
         return lines
 
-    def settle(self, *, is_restore: bool, returning: Iterable[Machine] = ()) -> list[str]:
-        """Once the new master is ready, delete revoked accounts again, and return lines that name what is broken.
-
-        The `returning` machines are about to become masters too.
-        """
-        masters = {*self._session.cluster.master_peers, *(each.peer for each in returning)}
+    def settle(self, *, is_restore: bool) -> list[str]:
+        """Once the masters are ready, delete revoked accounts again, and return lines that name what is broken."""
+        masters = set(self._session.cluster.master_peers)
         every_record = self._records()  # a backup may be from another cluster, whose revocations must hold too
         records = self._of_this_cluster(every_record)
         progress = Progress(WAIT)

@@ -6,7 +6,7 @@ The command signs an order for each that differs. Such an order names the restor
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -188,8 +188,8 @@ class Rollback:
                 lines.append(f"- The rollout '{title}' ends, and the machines return to the state of the backup.")
         return lines
 
-    def order(self, origin: str, master: PeerId) -> None:
-        """Sign the orders for a restore that its new master has prepared."""
+    def order(self, origin: str, masters: Collection[PeerId]) -> None:
+        """Sign the orders for a restore that its first master has prepared. `masters` are those after it."""
         running = self.current.kubernetes
         release = self._release
         version = self._session.staged_version
@@ -197,7 +197,7 @@ class Rollback:
         if release and version == release.version:
             is_other = running is not None and running.version != version
             if self._needs_version or self._is_unfinished(KUBERNETES) or is_other or upgrade or self._source:
-                self._order_release(release, origin, master, self._source)
+                self._order_release(release, origin, masters, self._source)
         elif release:
             problem = f"the new master has no copy of Kubernetes {release.version}"
             if self._needs_version:
@@ -206,10 +206,10 @@ class Rollback:
             if version:
                 self._session.say(f"The cluster will run {version}, because {problem}.")
         if upgrade and not (release and version == release.version):
-            self._order_release(_release_before(upgrade, version), origin, master)
+            self._order_release(_release_before(upgrade, version), origin, masters)
         if self._settings is not None:
             try:
-                self._order_settings(self._settings, origin, master)
+                self._order_settings(self._settings, origin, masters)
             except OperationError as error:
                 self._session.say(
                     f"The applied settings stay as they are, because those of the backup cannot be read: {error}."
@@ -281,16 +281,16 @@ class Rollback:
             return None
         return order if any(each.kind == KUBERNETES for each in client.summaries()) else None
 
-    def _order_release(self, release: Target, origin: str, master: PeerId, source: str = "") -> None:
+    def _order_release(self, release: Target, origin: str, masters: Collection[PeerId], source: str = "") -> None:
         running = self.current.kubernetes
         title = f"Return to Kubernetes {release.version}"
         previous = running.to_json() if running else None
         proposal = Proposal(kind=KUBERNETES, title=title, machines=(), target=release.to_json(), previous=previous)
-        self._sign(replace(proposal, masters_first=True), origin, master, source)
+        self._sign(replace(proposal, masters_first=True), origin, masters, source)
 
-    def _order_settings(self, target: Mapping[str, Any], origin: str, master: PeerId) -> None:
+    def _order_settings(self, target: Mapping[str, Any], origin: str, masters: Collection[PeerId]) -> None:
         """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""
-        machines = [replace(each, is_master=each.peer == master) for each in self._client.machines()]
+        machines = [replace(each, is_master=each.peer in masters) for each in self._client.machines()]
         signer = self._session.signer
         assert signer is not None
         layers, is_readable = open_layers(signer, target, [each for each in machines if each.is_alive])
@@ -304,11 +304,11 @@ class Rollback:
         title = "Return to the settings of the backup"
         previous = self.current.settings
         proposal = Proposal(kind=SETTINGS, title=title, machines=(), target=file.target, previous=previous)
-        self._sign(proposal, origin, master, str(file.upload()))
+        self._sign(proposal, origin, masters, str(file.upload()))
 
-    def _sign(self, proposal: Proposal, origin: str, master: PeerId, source: str = "") -> None:
-        followers = (each for each in self._client.machines() if proposal.kind in each.accepts or each.peer == master)
-        machines = [replace(each, is_master=each.peer == master) for each in followers]
+    def _sign(self, proposal: Proposal, origin: str, masters: Collection[PeerId], source: str = "") -> None:
+        followers = (each for each in self._client.machines() if proposal.kind in each.accepts or each.peer in masters)
+        machines = [replace(each, is_master=each.peer in masters) for each in followers]
         proposal = replace(proposal, is_lasting=True, origin=origin)
         order = order_for(proposal, plan_batches(machines, canary=False), source)
         order = replace(order, ignore_budgets=self.ignore_budgets)

@@ -28,17 +28,18 @@ FETCH_KUBECONFIG = "Fetch your kubeconfig again: kairos get-kubeconfig --merge"
 def hand_over(
     session: Session,
     source: Source,
-    target: Machine,
+    masters: Sequence[Machine],
     rollback: Rollback,
     prepare: Callable[[Session, Source, Machine], None] | None = None,
 ) -> Rollback:
-    """Make `target` the only master, with a backup. `prepare` is the last step before that. Raises KairosError."""
+    """Restore a backup on the first of the new `masters`. `prepare` is the last step before. Raises KairosError."""
+    target, *others = masters
     say(f"Preparing the backup on {target.name}.")
     origin = rollback.stage(target, source)
-    rollback.order(origin, PeerId.parse(target.peer))
+    rollback.order(origin, {PeerId.parse(each.peer) for each in masters})
     if prepare:
         prepare(session, source, target)
-    session.order(restore=target.peer, origin=origin)
+    session.order(restore=target.peer, origin=origin, add=[each.peer for each in others])
     say(f"{target.name} takes over, also if you stop this command.")
     return rollback
 
@@ -46,23 +47,43 @@ def hand_over(
 def side_effects(session: Session, target: Machine, returning: Sequence[Machine] = ()) -> list[str]:
     """Return the lines of a plan about the new master's pods, the other masters, and colleagues' kubeconfigs.
 
-    The `returning` machines are promoted again afterwards.
+    The `returning` machines remain masters.
     """
     others = [each for each in session.cluster.masters if each.name != target.name]
     forced = session.forced_masters(target.peer)
     kept = "its keys" if session.cluster.has_external_datastore else "its old data"
     return [
-        *restarted_pods(session.cluster, target),
-        *(f"- {each.name} keeps {kept} on disk, and {_rejoining(each)}." for each in others),
+        *(line for each in (target, *returning) for line in restarted_pods(session.cluster, each)),
+        *(f"- {each.name} keeps {kept} on disk, and {_rejoining(each, returning)}." for each in others),
         *(f"- The role that was set for {name} goes back to auto." for name in forced.values()),
         *Colleagues(session).plan(target, *returning),
     ]
 
 
-def _rejoining(master: Machine) -> str:
+def _rejoining(master: Machine, returning: Sequence[Machine]) -> str:
+    if master.peer in {each.peer for each in returning}:
+        return "remains a master"
     if master.alive:
-        return "rejoins as a worker. It is drained first, so its pods are replaced"
-    return "rejoins as a worker when it is online"
+        return "rejoins as a worker. All its pods stop, and are replaced"
+    return "rejoins as a worker when it is online. Its pods start elsewhere, so make sure that it is off"
+
+
+def replaced_pods(session: Session) -> list[str]:
+    """Return the lines of a plan about the pods that a backup lacks."""
+    lines = [
+        "- Pods that are in the backup keep running. Newer ones stop, and those that they have replaced start again. "
+        "The applications of these pods pause meanwhile, and so do DNS and the Ingress if their pods are among them."
+    ]
+    cluster = session.cluster
+    nodes = [each for each in cluster.machines if each.has_pods and (each.alive or each not in cluster.masters)]
+    # Only k3s can stop pods without an API server.
+    able = [each for each in nodes if each.alive and each.engine_name == "k3s" and session.restores_in_place(each)]
+    if names := ", ".join(each.name for each in nodes if each not in able):
+        lines.append(
+            f"- Kairos cannot stop the newer pods on {clean(names, 500)} first. Scale down any StatefulSet whose pods "
+            "have started there since the backup, or two copies may run."
+        )
+    return lines
 
 
 def stolen_keys(session: Session, uid: str | None = None) -> list[str]:

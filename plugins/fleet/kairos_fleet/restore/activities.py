@@ -62,12 +62,9 @@ def _starting_masters(
     """
     if cluster.generation != request.generation + 1:
         return []
-    if request.task is Task.PREPARE_GROWTH:
-        masters = sorted(cluster.masters)
-    elif request.id == cluster.origin:
-        masters = [peer for peer in cluster.masters if str(peer) == request.node]
-    else:
+    if request.task is not Task.PREPARE_GROWTH and request.id != cluster.origin:
         return []
+    masters = sorted(cluster.masters)
     reports = {peer: progress.get(peer, Progress()) for peer in masters if peer in members}
     return [peer for peer, each in reports.items() if each.generation < cluster.generation or each.is_starting]
 

@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from kairos_core import EngineError, JobHost
 from kairos_fleet.restore_requests import MAX_MESSAGE
+lazy from kairos_fleet.restore.applications import mark_missing_pods
 
 logger = logging.getLogger(__name__)
 
@@ -57,7 +58,10 @@ class DataCheck:
         while True:
             try:
                 datastore = self._host.engine.datastore() if self._host.engine else None
-                return await datastore.check_restored() if datastore else ""
+                if datastore and (mismatch := await datastore.check_restored()):
+                    return mismatch
+                await mark_missing_pods(self._host)
+                return ""
             except EngineError as error:
                 if str(error) != reported:
                     logger.warning("cannot check the restored data yet: %s", error)

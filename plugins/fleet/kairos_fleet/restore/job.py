@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 
 from kairos_core import ClusterInfo, EngineState, Finding, Job, JobHost, KairosError
 from kairos_core.interfaces.job import Activity
+from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.data_check import DataCheck
 from kairos_fleet.restore_requests import (
     MAX_MESSAGE,
@@ -62,7 +63,7 @@ class RestoreJob(Job):
             async for _ in host.changes():
                 if (cluster := host.cluster) is None:
                     continue
-                if origin not in (None, cluster.origin):
+                if origin not in (None, cluster.origin) or (origin is None and cluster.has_outdated_data):
                     if rejoining is not None:
                         rejoining.cancel()
                     rejoining = tasks.create_task(_rejoin(host))
@@ -70,7 +71,7 @@ class RestoreJob(Job):
                 origin = cluster.origin
                 self._follow_pause(host, cluster, tasks)
                 if (request := _request_for(host, cluster, self._request)) != self._request:
-                    if work is not None and self._request is not None and self._request.task is Task.STAGE:
+                    if work is not None and self._request is not None and self._request.task in _INTERRUPTIBLE:
                         work.cancel()  # other tasks change the datastore, and must run to their end
                     self._request = request
                     work = tasks.create_task(self._answer(host, staging, request, work))
@@ -112,13 +113,11 @@ class RestoreJob(Job):
         self._publish(host, is_ready=check.has_passed, is_starting=False, mismatch=check.mismatch)
 
     def examine(self) -> Sequence[Finding]:
-        if (host := self.host) is None or (cluster := host.cluster) is None:
+        if (host := self.host) is None or host.cluster is None or not host.signed_values(REBUILD_PREFIX):
             return ()
-        if not (cluster.origin or host.signed_values(REBUILD_PREFIX)):
-            return ()
-        from kairos_fleet.restore.unfinished import unfinished_work  # noqa: PLC0415 - most clusters never need it
+        from kairos_fleet.restore.unfinished import unfinished_rebuild  # noqa: PLC0415 - most clusters never need it
 
-        return tuple(unfinished_work(host, cluster))
+        return tuple(unfinished_rebuild(host))
 
     def activities(self) -> Sequence[Activity]:
         if (host := self.host) is None or (cluster := host.cluster) is None:
@@ -154,7 +153,9 @@ class RestoreJob(Job):
         try:
             if request.task is Task.FINAL_BACKUP and not request.has_lease and self._pause:
                 await self._pause[0].hold()
-            result = await carry_out(request, host, staging)
+            result = await carry_out(
+                request, host, staging, lambda text: self._publish(host, message=text[:MAX_MESSAGE])
+            )
         except (KairosError, OSError) as error:
             logger.error("%s failed: %s", _TITLES[request.task], error)
             code = NO_RELEASE if isinstance(error, NoReleaseError) else "other"
@@ -191,7 +192,10 @@ _TITLES = {
     Task.STAGE: "preparing the restore",
     Task.FINAL_BACKUP: "the final backup",
     Task.PREPARE_GROWTH: "preparing for more masters",
+    Task.CHECK_APPLICATIONS: "the check of the applications",
 }
+
+_INTERRUPTIBLE = (Task.STAGE, Task.CHECK_APPLICATIONS)
 
 
 def _latest_request(host: JobHost, cluster: ClusterInfo) -> Request | None:
@@ -238,4 +242,6 @@ async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
 async def _rejoin(host: JobHost) -> None:
     from kairos_fleet.restore.rejoin import rejoin  # noqa: PLC0415 - most nodes never see a restore
 
-    await rejoin(host)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(rejoin(host))
+        await (await fleet_of(host)).restored_pods.follow_restore()

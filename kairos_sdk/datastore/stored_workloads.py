@@ -1,0 +1,69 @@
+"""Reads from a snapshot which pods its cluster has run, and which applications were ready.
+
+Source: kubernetes/api, core/v1/generated.proto and apps/v1/generated.proto.
+"""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from kairos_sdk.datastore.grpc import integers
+from kairos_sdk.datastore.stored_objects import PROTOBUF, protobuf_field
+
+_PODS = "/registry/pods/"
+
+_APPLICATIONS = {
+    "/registry/deployments/": ("Deployment", "readyReplicas", 7),
+    "/registry/statefulsets/": ("StatefulSet", "readyReplicas", 3),
+    "/registry/daemonsets/": ("DaemonSet", "numberReady", 4),
+}
+"""Each kind, with the name and the number of the field in its status that counts the ready pods."""
+
+PREFIXES = (_PODS, *_APPLICATIONS)
+"""The keys that `read_workloads` needs begin with these."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredWorkloads:
+    """`pods` has the node of each scheduled pod, by the pod's UID.
+
+    `applications` are those with a ready pod, each as "KIND NAMESPACE/NAME".
+    """
+
+    pods: Mapping[str, str] = field(default_factory=dict)
+    applications: Sequence[str] = ()
+
+
+def read_workloads(changes: Iterable[tuple[str, bytes]]) -> StoredWorkloads:
+    """Read keys and values, oldest first. An empty value is a deletion. An encrypted object counts as missing."""
+    pods: dict[str, tuple[str, str]] = {}
+    applications: dict[str, str] = {}
+    for key, stored in changes:
+        pods.pop(key, None)
+        applications.pop(key, None)
+        with suppress(ValueError, LookupError, TypeError):
+            if key.startswith(_PODS):
+                pods[key] = _uid_and_node(stored)
+            for prefix, (kind, name, number) in _APPLICATIONS.items():
+                if key.startswith(prefix) and _status_field(stored, name, number):
+                    applications[key] = f"{kind} {key.removeprefix(prefix)}"
+    return StoredWorkloads({uid: node for uid, node in pods.values() if node}, sorted(applications.values()))
+
+
+def _uid_and_node(stored: bytes) -> tuple[str, str]:
+    if stored.startswith(PROTOBUF):
+        return protobuf_field(_part(stored, 1), 5).decode(), protobuf_field(_part(stored, 2), 10).decode()
+    pod = json.loads(stored)
+    return str(pod["metadata"]["uid"]), str(pod["spec"]["nodeName"])
+
+
+def _status_field(stored: bytes, name: str, number: int) -> object:
+    if stored.startswith(PROTOBUF):
+        return integers(_part(stored, 3)).get(number)
+    return json.loads(stored)["status"][name]
+
+
+def _part(stored: bytes, number: int) -> bytes:
+    """Return the metadata (1), the spec (2) or the status (3) of an object."""
+    return protobuf_field(protobuf_field(stored.removeprefix(PROTOBUF), 2), number)

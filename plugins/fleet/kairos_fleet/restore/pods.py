@@ -1,0 +1,162 @@
+"""Stops the pods that a restored cluster does not know, before their successors can start.
+
+A kubelet starts the pods of the backup as soon as it sees them, while others of the same name or with the same volume
+may still run. And a kubelet that has restarted gives an unknown pod no grace period. So the first master asks each
+machine, after it has restored the data and before its API server starts:
+
+    running-pods   the answer has the UIDs of the machine's "pods", or null if its engine cannot tell
+    stop-pods      stop these "pods", which the backup lacks. Answered like `Fleet.poll`
+
+Replicas (see `RunningPods.stop`) keep serving until their kubelet ends them, or until just before it restarts.
+A former master that becomes a worker loses its Node, so it stops all its pods.
+"""
+
+import asyncio
+import logging
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from kairos_core import ClusterInfo, EngineError, KairosError, Member, Role, Stream
+from kairos_fleet.messages import Message, ask
+from kairos_fleet.restore.restored_workloads import RestoredWorkloads, read_stored
+from kairos_fleet.restore_requests import TOPIC, Progress
+from kairos_fleet.settings import RESTORES_IN_PLACE
+from kairos_sdk.errors import OperationError
+from kairos_sdk.host.blocking import finish_in_thread
+
+if TYPE_CHECKING:
+    from kairos_fleet.fleet import Fleet
+
+logger = logging.getLogger(__name__)
+
+PATIENCE = 120.0
+"""Seconds for which the first master repeats a failed request. One broken machine must not prevent a restore."""
+
+RETRY = 1.0
+"""Seconds between two attempts."""
+
+
+class RestoredPods:
+    """Both sides of these requests."""
+
+    def __init__(self, fleet: Fleet) -> None:
+        self._fleet = fleet
+        self._host = fleet.host
+        self._pods = fleet.host.engine.running_pods() if fleet.host.engine else None
+        self._unknown: set[str] = set()  # the UIDs of this machine's pods that the backup lacks
+        self._stopping = asyncio.Lock()
+        self._was_running = False  # Kubernetes, before a request that may have stopped it
+
+    async def follow_restore(self) -> None:
+        """Take this machine's own steps after it has heard of a restore, perhaps long afterwards."""
+        host = self._host
+        await host.wait_until(self._restored_masters)
+        try:
+            await self._stop(())  # no master asks a former one that was off
+        except EngineError as error:
+            logger.warning("cannot stop the pods of this former master: %s", error)
+        await host.wait_until(lambda: any(each.is_ready for each in self._restored_masters()))
+        was_running = self._was_running
+        self._was_running = False
+        with suppress(EngineError):
+            if was_running and host.me.role is Role.WORKER and not await self._is_running():
+                async with host.engine_maintenance("starting after the restore"):
+                    pass  # the end of a maintenance starts Kubernetes
+
+    async def before_start(self, cluster: ClusterInfo) -> None:
+        """Stop the unknown pods that still run here. A first master waits for the other machines. Raises KairosError."""
+        if cluster.has_data and RestoredWorkloads.load(self._fleet.directory, cluster.origin) is None:
+            await self._stop_everywhere(cluster)
+        async with self._stopping:
+            try:
+                if self._pods:
+                    await self._pods.stop(self._unknown)
+            except EngineError as error:  # the kubelet ends them too
+                logger.warning("cannot stop the pods that the backup lacks: %s", error)
+            self._unknown = set()
+
+    async def serve(self, stream: Stream, request: Message) -> Message:
+        """Answer a request of the first master. Raises KairosError."""
+        cluster = self._host.cluster
+        if cluster is None or stream.peer not in cluster.masters or request.get("origin") != cluster.origin:
+            raise OperationError("this machine has not heard of that restore yet")
+        return await self._answer(request)
+
+    async def _answer(self, request: Message) -> Message:
+        self._was_running = self._was_running or await self._is_running()
+        if isinstance(uids := request.get("pods"), list):
+            return await self._fleet.poll(f"stop-pods {request['origin']}", partial(self._stop, set(map(str, uids))))
+        running = await self._pods.uids() if self._pods else None
+        return {"pods": None if running is None else sorted(running)}
+
+    async def _stop(self, unknown: Collection[str]) -> None:
+        cluster = self._host.cluster
+        if self._pods is None or cluster is None:
+            return
+        async with self._stopping:
+            if _loses_node(self._host.me, cluster):
+                await self._pods.stop(await self._pods.uids() or ())
+            else:
+                self._unknown |= set(unknown)
+                await self._pods.stop(unknown, except_replicas=True)
+
+    async def _stop_everywhere(self, cluster: ClusterInfo) -> None:
+        host = self._host
+        stored = await asyncio.to_thread(read_stored, host.state_directory, cluster.origin)
+        if stored is None:  # another master has restored the backup
+            return
+        machines = self._fleet.inventory.machines()
+        able = {peer for peer, each in machines.items() if RESTORES_IN_PLACE in each.accepts} | {host.me.peer}
+        members = [each for each in host.cluster_members() if each.node and each.peer in able]
+        known = None if cluster.has_external_datastore else stored.pods.keys()
+        answers = await asyncio.gather(*(self._stop_on(each, cluster.origin, known) for each in members))
+        running = {each.node.lower(): uids for each, uids in zip(members, answers, strict=True) if uids is not None}
+        missing = [uid for uid, node in stored.pods.items() if node in running and uid not in running[node]]
+        restored = RestoredWorkloads(origin=cluster.origin, missing_pods=missing, applications=stored.applications)
+        await finish_in_thread(restored.save, self._fleet.directory)
+
+    async def _stop_on(self, member: Member, origin: str, known: Collection[str] | None) -> set[str] | None:
+        """Make a machine stop the pods that are not `known`. Return all that it had, or None if it does not tell."""
+        deadline = time.monotonic() + PATIENCE
+        while self._host.is_online(member.peer):
+            try:
+                listed = (await self._ask(member, {"request": "running-pods", "origin": origin})).get("pods")
+                if not isinstance(listed, list):
+                    return None
+                running = set(map(str, listed))
+                unknown = [] if known is None else sorted(running.difference(known))
+                request = {"request": "stop-pods", "origin": origin, "pods": unknown}
+                while (await self._ask(member, request)).get("done") is False:
+                    logger.info("waiting for the pods on %s that the backup lacks to stop", member.name)
+                return running
+            except KairosError as error:
+                if time.monotonic() > deadline:
+                    logger.error("%s has not stopped the pods that the backup lacks: %s", member.name, error)
+                    break
+            await asyncio.sleep(RETRY)
+        return None
+
+    async def _ask(self, member: Member, request: Message) -> Message:
+        if member.peer == self._host.me.peer:
+            return await self._answer(request)
+        return await ask(self._host, member.peer, request)
+
+    async def _is_running(self) -> bool:
+        service = await self._host.engine.service() if self._host.engine else None
+        return service is not None and await service.is_running()
+
+    def _restored_masters(self) -> list[Progress]:
+        """Return the progress of the masters that have the data of the present generation."""
+        cluster = self._host.cluster
+        if cluster is None:
+            return []
+        entries = self._host.cluster_entries(TOPIC)
+        reports = (Progress.from_json(entries[peer]) for peer in cluster.masters & entries.keys())
+        return [each for each in reports if each.generation == cluster.generation]
+
+
+def _loses_node(me: Member, cluster: ClusterInfo) -> bool:
+    return cluster.has_outdated_data and me.peer not in cluster.masters
