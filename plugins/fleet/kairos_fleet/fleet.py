@@ -101,7 +101,7 @@ class Fleet:
         self.kept_release = KeptRelease(host, self.blobs, self.definitions, self.rollouts)
         holdings = Holdings(host, self.blobs, self.directory, BackupDefinition(self.definitions, store), retention)
         self.backups = Backups(holdings, self.inventory, backup)
-        self.key_holders = KeyHolders(holdings, lambda: self.definitions.current().uid)
+        self.key_holders = KeyHolders(holdings, self.directory, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
         self.effects = Effects(
             BackupFirst(host, self._take_backup),

@@ -6,14 +6,16 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 
-from kairos_core import EngineState, Finding, KairosError, PeerId, Role, Severity
+from kairos_core import EngineState, Finding, KairosError, PeerId, Severity
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_fleet.backup.holdings import Holdings
 from kairos_fleet.backup.masters import NEVER
 from kairos_fleet.keys import theft
 from kairos_fleet.restore_requests import PREFIX, Request, Task
+lazy from kairos_fleet.keys.set_aside import prune_and_encrypt
 
 logger = logging.getLogger(__name__)
 
@@ -29,27 +31,27 @@ _KEYS_STOLEN = FindingKind("cluster-keys-stolen")
 
 
 class KeyHolders:
-    """The machines that have or had the CA's keys and all Secrets. It also encrypts a former master's old data."""
+    """The machines that have or had the CA's keys and all Secrets. It also looks after set-aside data."""
 
-    def __init__(self, holdings: Holdings, cluster_uid: Callable[[], str] = str) -> None:
+    def __init__(self, holdings: Holdings, directory: Path, cluster_uid: Callable[[], str] = str) -> None:
         self._cluster_uid = cluster_uid
         self._holdings = holdings
+        self._directory = directory
         self._host = holdings.host
         self._problem = ""
 
     async def run(self) -> None:
-        """Follow the cluster until cancelled. Without an operator key, every member can get the keys anyway."""
+        """Follow the cluster until cancelled."""
         host = self._host
         was_ready = False
-        if host.operator is None:
-            return
         async with asyncio.TaskGroup() as tasks:
             encrypting: asyncio.Task[None] | None = None
             async for _ in host.changes():
-                await self._note_recipient()
-                is_ready = host.engine_state is EngineState.READY and host.me.role is Role.WORKER
+                if host.operator is not None:  # otherwise every member can get the keys anyway
+                    await self._note_recipient()
+                is_ready = host.engine_state is EngineState.READY
                 if is_ready and not was_ready and (encrypting is None or encrypting.done()):
-                    encrypting = tasks.create_task(self._encrypt_until_done(host.operator))
+                    encrypting = tasks.create_task(self._encrypt_until_done())
                 was_ready = is_ready
 
     def rows(self) -> list[dict[str, str]]:
@@ -75,7 +77,7 @@ class KeyHolders:
             # A note, because the machine may only have been lost, and nothing else would end a warning.
             findings = [Finding(CHECK, Severity.NOTE, theft.describe(stolen), remedy, kind=_KEYS_STOLEN)]
         if self._problem:
-            message = f"this former master's old data is not encrypted: {self._problem}"
+            message = f"this machine's old control plane data is not encrypted: {self._problem}"
             findings.append(
                 Finding(
                     CHECK,
@@ -98,22 +100,20 @@ class KeyHolders:
                     self._holdings.announce()
                     await masters.save()
 
-    async def _encrypt_until_done(self, operator: PeerId) -> None:
+    async def _encrypt_until_done(self) -> None:
         delay = _RETRY
-        while self._host.me.role is Role.WORKER:
-            await self._encrypt(operator)
+        while True:
+            await self._encrypt()
             if not self._problem:
                 return
             await asyncio.sleep(delay)
             delay = min(2 * delay, _LONGEST_RETRY)
 
-    async def _encrypt(self, operator: PeerId) -> None:
+    async def _encrypt(self) -> None:
         try:
             service = await self._host.engine.service() if self._host.engine else None
-            for path in await asyncio.to_thread(service.set_aside_data) if service else ():
-                from kairos_fleet.keys.set_aside import encrypt_directory  # noqa: PLC0415 - rarely needed
-
-                await encrypt_directory(path, operator, self._host.me.name)
+            if paths := await asyncio.to_thread(service.set_aside_data) if service else ():
+                await prune_and_encrypt(self._host, self._directory, paths)
             self._problem = ""
         except (KairosError, OSError) as error:
             logger.error("cannot encrypt the old control plane data: %s", error)

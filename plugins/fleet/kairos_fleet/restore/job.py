@@ -58,15 +58,20 @@ class RestoreJob(Job):
             work: asyncio.Task[None] | None = None
             cleaning: asyncio.Task[None] | None = None
             rejoining: asyncio.Task[None] | None = None
+            following: asyncio.Task[None] | None = None
             origin: str | None = None
             check = DataCheck(host, tasks, partial(self._publish_result, host))
             async for _ in host.changes():
                 if (cluster := host.cluster) is None:
                     continue
-                if origin not in (None, cluster.origin) or (origin is None and cluster.has_outdated_data):
+                if origin not in (None, cluster.origin):
                     if rejoining is not None:
                         rejoining.cancel()
                     rejoining = tasks.create_task(_rejoin(host))
+                if cluster.origin not in ("", origin) and host.engine is not None:
+                    if following is not None:
+                        following.cancel()
+                    following = tasks.create_task(_follow_pods(host))
                 has_expired = origin is None and entry is None  # after a day without power, no change is recent
                 origin = cluster.origin
                 self._follow_pause(host, cluster, tasks)
@@ -242,6 +247,8 @@ async def _clean_up(host: JobHost, staging: Staging, origin: str) -> None:
 async def _rejoin(host: JobHost) -> None:
     from kairos_fleet.restore.rejoin import rejoin  # noqa: PLC0415 - most nodes never see a restore
 
-    async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(rejoin(host))
-        await (await fleet_of(host)).restored_pods.follow_restore()
+    await rejoin(host)
+
+
+async def _follow_pods(host: JobHost) -> None:
+    await (await fleet_of(host)).restored_pods.follow_restore()

@@ -67,7 +67,7 @@ class RestoredPods:
                     pass  # the end of a maintenance starts Kubernetes
 
     async def before_start(self, cluster: ClusterInfo) -> None:
-        """Stop the unknown pods that still run here. A first master waits for the other machines. Raises KairosError."""
+        """Stop the unknown pods that still run here. A first master waits for all machines. Raises KairosError."""
         if cluster.has_data and RestoredWorkloads.load(self._fleet.directory, cluster.origin) is None:
             await self._stop_everywhere(cluster)
         async with self._stopping:

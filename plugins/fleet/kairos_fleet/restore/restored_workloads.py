@@ -1,7 +1,7 @@
 """What the first master remembers of the pods and the applications in a backup. The functions block.
 
-The preparation of a restore reads them from the snapshot. Once the machines have stopped the pods that the backup lacks,
-the master saves what it needs later. That file also shows that no more pods may be stopped.
+The preparation of a restore reads them from the snapshot. Once the machines have stopped the pods that the backup
+lacks, the master saves what it needs later. That file also shows that no more pods may be stopped.
 """
 
 import json
