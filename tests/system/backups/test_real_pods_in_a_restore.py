@@ -1,0 +1,94 @@
+"""A restore of a real cluster keeps the pods that are in the backup, and stops the others before it replaces them."""
+
+import itertools
+import json
+from functools import partial
+
+import pytest
+
+from kairos_testing.kubernetes.images import BUSYBOX
+from tests.system.client.client import Client
+from tests.system.real_cluster import TIMEOUT, cluster_of, kairos, kairos_with_plan, pods_on_failure
+
+pytestmark = [
+    pytest.mark.system,
+    pytest.mark.kubernetes,
+    pytest.mark.acceptance,
+    pytest.mark.thorough,
+    pytest.mark.timeout(2400),
+]
+
+LOG = "/var/lib/slow/log"
+PODS = 3
+
+SCRIPT = """
+note() { echo "$(cut -d' ' -f1 /proc/uptime) $HOSTNAME $1" >>/slow/log; }
+trap 'sleep 5; note stopped; exit' TERM
+note started
+while :; do sleep 1 & wait; done
+"""
+"""It needs more of its grace period than the two seconds that a kubelet gives to an unknown pod."""
+
+
+def slow_stateful_set():
+    labels = {"app": "slow"}
+    container = {
+        "name": "slow",
+        "image": BUSYBOX,
+        "imagePullPolicy": "Never",
+        "command": ["sh", "-c", SCRIPT],
+        "volumeMounts": [{"name": "log", "mountPath": "/slow"}],
+    }
+    spread = {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"}
+    pod = {
+        "containers": [container],
+        "volumes": [{"name": "log", "hostPath": {"path": "/var/lib/slow", "type": "DirectoryOrCreate"}}],
+        "topologySpreadConstraints": [{**spread, "labelSelector": {"matchLabels": labels}}],
+    }
+    spec = {
+        "replicas": PODS,
+        "podManagementPolicy": "Parallel",
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }
+    return {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "slow"}, "spec": spec}
+
+
+def histories(cluster):
+    """Return the starts and the clean ends of each pod's name, on all machines, in the order of their times."""
+    logs = (agent.machine.path(LOG) for agent in cluster.agents)
+    lines = [line.split() for log in logs if log.exists() for line in log.read_text().splitlines()]
+    lines.sort(key=lambda line: (line[1], float(line[0])))
+    return [[event for *_, event in own] for _, own in itertools.groupby(lines, key=lambda line: line[1])]
+
+
+async def until_rolled_out(kubectl):
+    for name in ("statefulset/slow", "statefulset/sales", "deployment/storefront"):
+        await kubectl.run("rollout", "status", name, timeout=TIMEOUT)
+
+
+@pytest.mark.parametrize("masters", [1, 3], ids=["one-master", "three-masters"])
+async def test_no_pod_is_killed_or_runs_twice(forks, masters):
+    async with cluster_of(forks, 3, masters) as cluster, pods_on_failure(cluster.kubectl):
+        if cluster.distribution.engine != "k3s":
+            pytest.skip("only k3s stops pods before a restore, and the plan says so")
+        kubectl = cluster.kubectl
+        await kubectl.apply(slow_stateful_set())
+        client = await Client.of(cluster)
+        await until_rolled_out(kubectl)
+        backup = json.loads(await kairos(cluster.laptop, "backup", "create", "--json"))["id"]
+        restore = partial(kairos_with_plan, cluster.laptop, "restore", backup)
+
+        await client.during(restore)
+        assert histories(cluster) == [["started"]] * PODS
+
+        await kubectl.run("delete", "pods", "--selector=app in (slow, sales, storefront)", timeout=TIMEOUT)
+        await until_rolled_out(kubectl)
+
+        async def restore_and_look():
+            output = await restore()
+            assert histories(cluster) == [["started", "stopped", "started", "stopped", "started"]] * PODS
+            return output
+
+        _, problems = await client.watch(restore_and_look)
+        assert [each for each in problems if not each.startswith("not announced")] == []
