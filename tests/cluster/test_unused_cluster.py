@@ -44,7 +44,8 @@ async def joins(lab, at_shop, p2p):
     agents = home.agents + shop.agents
     await meet(lab, agents, 0)
     await until_all_in(home, agents)
-    assert list(shop.agents[0].machine.path(DATA).glob("server.until-*/db"))
+    await asyncio.sleep(10)
+    assert list(shop.agents[0].machine.path(DATA).glob("server.until-*/set-aside.age"))
 
 
 @pytest.mark.parametrize(

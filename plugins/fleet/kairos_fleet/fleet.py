@@ -46,7 +46,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.retention import RetentionSettings
-lazy from kairos_fleet.restore.pods import RestoredPods
+lazy from kairos_fleet.workloads.pods import RestoredPods
 
 if TYPE_CHECKING:
     from kairos_fleet.inventory.usage import Usage
@@ -143,7 +143,7 @@ class Fleet:
     @cached_property
     def restored_pods(self) -> RestoredPods:
         """The steps that stop pods during a restore. Loaded on first use."""
-        return RestoredPods(self)
+        return RestoredPods(self.host, self.inventory, self.poll)
 
     @cached_property
     def usage(self) -> Usage:

@@ -19,7 +19,7 @@ EFFECTS = "effects"
 """The feature of an agent that takes the steps of `kairos_fleet.effects`. 0.8.0 lacks it."""
 
 RESTORES_IN_PLACE = "restores-in-place"
-"""The feature of an agent that stays a master in a restore, and takes the steps of `restore.pods`. 0.9.0 lacks it."""
+"""The feature of an agent that stays a master in a restore, and takes the steps of `workloads.pods`. 0.9.0 lacks it."""
 
 _FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups", FILES, EFFECTS, RESTORES_IN_PLACE)
 """The features of every agent. Other agents and commands use them only if `accepts` names them."""

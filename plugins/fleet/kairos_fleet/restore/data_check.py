@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from kairos_core import EngineError, JobHost
 from kairos_fleet.restore_requests import MAX_MESSAGE
-lazy from kairos_fleet.restore.applications import mark_missing_pods
+lazy from kairos_fleet.workloads.applications import mark_missing_pods
 
 logger = logging.getLogger(__name__)
 

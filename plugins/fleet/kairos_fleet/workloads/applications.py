@@ -12,8 +12,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 
 from kairos_core import EngineError, JobHost
-from kairos_fleet.job import fleet_of
-from kairos_fleet.restore.restored_workloads import RestoredWorkloads
+from kairos_fleet.workloads.restored import RestoredWorkloads
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.client import KubernetesClient
 from kairos_sdk.kubernetes.pods import Pod, read_pod
@@ -135,8 +134,8 @@ async def _wants_pods(api: KubernetesClient, application: str) -> bool:
 
 
 async def _restored(host: JobHost) -> RestoredWorkloads | None:
-    directory = (await fleet_of(host)).directory
-    return await asyncio.to_thread(RestoredWorkloads.load, directory, host.cluster.origin if host.cluster else "")
+    origin = host.cluster.origin if host.cluster else ""
+    return await asyncio.to_thread(RestoredWorkloads.load, host.state_directory, origin)
 
 
 def _client(host: JobHost) -> KubernetesClient:

@@ -14,21 +14,19 @@ A former master that becomes a worker loses its Node, so it stops all its pods.
 import asyncio
 import logging
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection, Coroutine
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import Any
 
-from kairos_core import ClusterInfo, EngineError, KairosError, Member, Role, Stream
+from kairos_core import ClusterInfo, EngineError, JobHost, KairosError, Member, Role, Stream
+from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.messages import Message, ask
-from kairos_fleet.restore.restored_workloads import RestoredWorkloads, read_stored
 from kairos_fleet.restore_requests import TOPIC, Progress
 from kairos_fleet.settings import RESTORES_IN_PLACE
+from kairos_fleet.workloads.restored import RestoredWorkloads, read_stored
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.blocking import finish_in_thread
-
-if TYPE_CHECKING:
-    from kairos_fleet.fleet import Fleet
 
 logger = logging.getLogger(__name__)
 
@@ -38,14 +36,17 @@ PATIENCE = 120.0
 RETRY = 1.0
 """Seconds between two attempts."""
 
+type Poll = Callable[[str, Callable[[], Coroutine[Any, Any, Any]]], Awaitable[Message]]
+
 
 class RestoredPods:
-    """Both sides of these requests."""
+    """Both sides of these requests. `poll` is `Fleet.poll`."""
 
-    def __init__(self, fleet: Fleet) -> None:
-        self._fleet = fleet
-        self._host = fleet.host
-        self._pods = fleet.host.engine.running_pods() if fleet.host.engine else None
+    def __init__(self, host: JobHost, inventory: Inventory, poll: Poll) -> None:
+        self._host = host
+        self._inventory = inventory
+        self._poll = poll
+        self._pods = host.engine.running_pods() if host.engine else None
         self._unknown: set[str] = set()  # the UIDs of this machine's pods that the backup lacks
         self._stopping = asyncio.Lock()
         self._was_running = False  # Kubernetes, before a request that may have stopped it
@@ -68,7 +69,7 @@ class RestoredPods:
 
     async def before_start(self, cluster: ClusterInfo) -> None:
         """Stop the unknown pods that still run here. A first master waits for all machines. Raises KairosError."""
-        if cluster.has_data and RestoredWorkloads.load(self._fleet.directory, cluster.origin) is None:
+        if cluster.has_data and RestoredWorkloads.load(self._host.state_directory, cluster.origin) is None:
             await self._stop_everywhere(cluster)
         async with self._stopping:
             try:
@@ -88,7 +89,7 @@ class RestoredPods:
     async def _answer(self, request: Message) -> Message:
         self._was_running = self._was_running or await self._is_running()
         if isinstance(uids := request.get("pods"), list):
-            return await self._fleet.poll(f"stop-pods {request['origin']}", partial(self._stop, set(map(str, uids))))
+            return await self._poll(f"stop-pods {request['origin']}", partial(self._stop, set(map(str, uids))))
         running = await self._pods.uids() if self._pods else None
         return {"pods": None if running is None else sorted(running)}
 
@@ -108,7 +109,7 @@ class RestoredPods:
         stored = await asyncio.to_thread(read_stored, host.state_directory, cluster.origin)
         if stored is None:  # another master has restored the backup
             return
-        machines = self._fleet.inventory.machines()
+        machines = self._inventory.machines()
         able = {peer for peer, each in machines.items() if RESTORES_IN_PLACE in each.accepts} | {host.me.peer}
         members = [each for each in host.cluster_members() if each.node and each.peer in able]
         known = None if cluster.has_external_datastore else stored.pods.keys()
@@ -116,7 +117,7 @@ class RestoredPods:
         running = {each.node.lower(): uids for each, uids in zip(members, answers, strict=True) if uids is not None}
         missing = [uid for uid, node in stored.pods.items() if node in running and uid not in running[node]]
         restored = RestoredWorkloads(origin=cluster.origin, missing_pods=missing, applications=stored.applications)
-        await finish_in_thread(restored.save, self._fleet.directory)
+        await finish_in_thread(restored.save, self._host.state_directory)
 
     async def _stop_on(self, member: Member, origin: str, known: Collection[str] | None) -> set[str] | None:
         """Make a machine stop the pods that are not `known`. Return all that it had, or None if it does not tell."""

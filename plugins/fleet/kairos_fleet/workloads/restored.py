@@ -17,7 +17,7 @@ from kairos_sdk.datastore.stored_workloads import StoredWorkloads
 from kairos_sdk.errors import disk_errors
 
 _STORED = "workloads.json"
-_RESTORED = "restored-workloads.json"
+_RESTORED = "fleet/restored-workloads.json"
 
 
 def write_stored(snapshot: Path, stored: StoredWorkloads) -> None:
@@ -40,16 +40,17 @@ class RestoredWorkloads:
     missing_pods: Sequence[str]
     applications: Sequence[str]
 
-    def save(self, directory: Path) -> None:
+    def save(self, state_directory: Path) -> None:
         """Raises OperationError."""
-        with disk_errors(f"write {directory / _RESTORED}"):
-            make_directory(directory)
-            write_file(directory / _RESTORED, json.dumps(asdict(self)).encode())
+        file = state_directory / _RESTORED
+        with disk_errors(f"write {file}"):
+            make_directory(file.parent)
+            write_file(file, json.dumps(asdict(self)).encode())
 
     @classmethod
-    def load(cls, directory: Path, origin: str) -> Self | None:
+    def load(cls, state_directory: Path, origin: str) -> Self | None:
         """Return what was saved for this restore, or None."""
         with suppress(OSError, ValueError, TypeError):
-            saved = cls(**json.loads((directory / _RESTORED).read_bytes()))
+            saved = cls(**json.loads((state_directory / _RESTORED).read_bytes()))
             return saved if saved.origin == origin else None
         return None
