@@ -123,8 +123,8 @@ class Fleet:
             "master-check": self.new_masters.serve_check,
             "master-needs": self.new_masters.serve_needs,
             "master-files": self.new_masters.serve_files,
-            "running-pods": lambda stream, request: self.restored_pods.serve(stream, request),  # noqa: PLW0108 - lazy
-            "stop-pods": lambda stream, request: self.restored_pods.serve(stream, request),  # noqa: PLW0108 - lazy
+            "running-pods": self._serve_restored_pods,
+            "stop-pods": self._serve_restored_pods,
             "remote": lambda stream, _: self.remote.answers.serve(stream),
             "usage": lambda *_: self.usage.of(host.me.peer),
             "drain-losses": lambda _, request: self.drain_losses.answer(request),
@@ -159,6 +159,7 @@ class Fleet:
         tasks.append(asyncio.create_task(keep_mirror(self.backups)))
         tasks.append(asyncio.create_task(self._keep_offsite_copy()))
         tasks.append(asyncio.create_task(self.effects.run()))
+        tasks.append(asyncio.create_task(self._follow_restores()))
         tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release, self._expectation)]
         try:
             await asyncio.gather(*tasks)
@@ -241,6 +242,14 @@ class Fleet:
             await Writer(self.backups, self._offsite, self._served_uid, self.kept_release).run()
         else:
             publish_entry(self.host, OFFSITE_TOPIC, None)
+
+    async def _follow_restores(self) -> None:
+        if self.host.engine is not None:
+            await self.host.wait_until(lambda: self.host.cluster and self.host.cluster.origin)
+            await self.restored_pods.run()
+
+    async def _serve_restored_pods(self, stream: Stream, request: Message) -> Message:
+        return await self.restored_pods.serve(stream, request)
 
     async def _take_backup(self) -> None:
         await self.backups.create()

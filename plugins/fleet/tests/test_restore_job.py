@@ -84,7 +84,7 @@ async def test_a_restore_request_must_be_signed_and_name_the_current_cluster_gen
 
 @pytest.mark.parametrize("is_restarted", [False, True], ids=["while it runs", "while its agent is stopped"])
 async def test_a_node_stops_reporting_work_whose_request_is_withdrawn(tmp_path, monkeypatch, is_restarted):
-    async def never_end(request, host, staging):
+    async def never_end(request, host, staging, report):
         await asyncio.Future()
 
     async def until_state_is(state):
@@ -120,7 +120,7 @@ async def test_after_a_reboot_only_the_complete_snapshot_of_the_ordered_restore_
 
 
 async def test_a_decrypted_backup_is_deleted_without_an_order_and_prepared_again_for_a_late_one(tmp_path, monkeypatch):
-    async def stage(request, host, staging):
+    async def stage(request, host, staging, report):
         staging.directory(request.id).mkdir()
         await staging.commit(request.id, SNAPSHOT)
         return ""
@@ -228,5 +228,5 @@ async def test_staging_refuses_a_target_with_a_full_disk_or_an_external_database
     monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
     monkeypatch.setattr(type(boss), "master_plan", replace(boss.master_plan, datastore=database))
     with pytest.raises(EngineError, match=reason):
-        await carry_out(replace(task, sealed_key=b64encode(sealed).decode()), boss, staging)
+        await carry_out(replace(task, sealed_key=b64encode(sealed).decode()), boss, staging, print)
     assert not staging.staged

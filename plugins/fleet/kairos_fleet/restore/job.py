@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from kairos_core import ClusterInfo, EngineState, Finding, Job, JobHost, KairosError
 from kairos_core.interfaces.job import Activity
-from kairos_fleet.job import fleet_of
 from kairos_fleet.restore.data_check import DataCheck
 from kairos_fleet.restore_requests import (
     MAX_MESSAGE,
@@ -58,7 +57,6 @@ class RestoreJob(Job):
             work: asyncio.Task[None] | None = None
             cleaning: asyncio.Task[None] | None = None
             rejoining: asyncio.Task[None] | None = None
-            following: asyncio.Task[None] | None = None
             origin: str | None = None
             check = DataCheck(host, tasks, partial(self._publish_result, host))
             async for _ in host.changes():
@@ -68,10 +66,6 @@ class RestoreJob(Job):
                     if rejoining is not None:
                         rejoining.cancel()
                     rejoining = tasks.create_task(_rejoin(host))
-                if cluster.origin not in ("", origin) and host.engine is not None:
-                    if following is not None:
-                        following.cancel()
-                    following = tasks.create_task(_follow_pods(host))
                 has_expired = origin is None and entry is None  # after a day without power, no change is recent
                 origin = cluster.origin
                 self._follow_pause(host, cluster, tasks)
@@ -248,7 +242,3 @@ async def _rejoin(host: JobHost) -> None:
     from kairos_fleet.restore.rejoin import rejoin  # noqa: PLC0415 - most nodes never see a restore
 
     await rejoin(host)
-
-
-async def _follow_pods(host: JobHost) -> None:
-    await (await fleet_of(host)).restored_pods.follow_restore()

@@ -15,7 +15,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -51,21 +50,26 @@ class RestoredPods:
         self._stopping = asyncio.Lock()
         self._was_running = False  # Kubernetes, before a request that may have stopped it
 
-    async def follow_restore(self) -> None:
-        """Take this machine's own steps after it has heard of a restore, perhaps long afterwards."""
+    async def run(self) -> None:
+        """Take the steps for which no master asks, until cancelled."""
         host = self._host
-        await host.wait_until(self._restored_masters)
-        try:
-            await self._stop(())  # no master asks a former one that was off
-        except EngineError as error:
-            logger.warning("cannot stop the pods of this former master: %s", error)
-        await host.wait_until(lambda: any(each.is_ready for each in self._restored_masters()))
-        was_running = self._was_running
-        self._was_running = False
-        with suppress(EngineError):
-            if was_running and host.me.role is Role.WORKER and not await self._is_running():
-                async with host.engine_maintenance("starting after the restore"):
-                    pass  # the end of a maintenance starts Kubernetes
+        origin = ""
+        async for _ in host.changes():
+            masters = self._restored_masters()
+            try:
+                if masters and host.cluster and origin != host.cluster.origin:
+                    origin = host.cluster.origin
+                    await self._stop(())  # a former master may have been off during the restore
+                if self._was_running and any(each.is_ready for each in masters):
+                    self._was_running = False
+                    await self._start_worker()
+            except EngineError as error:
+                logger.warning("cannot follow the restore: %s", error)
+
+    async def _start_worker(self) -> None:
+        if self._host.me.role is Role.WORKER and not await self._is_running():
+            async with self._host.engine_maintenance("starting after the restore"):
+                pass  # the end of a maintenance starts Kubernetes
 
     async def before_start(self, cluster: ClusterInfo) -> None:
         """Stop the unknown pods that still run here. A first master waits for all machines. Raises KairosError."""
