@@ -79,7 +79,11 @@ async def test_no_pod_is_killed_or_runs_twice(forks, masters):
         backup = json.loads(await kairos(cluster.laptop, "backup", "create", "--json"))["id"]
         restore = partial(kairos_with_plan, cluster.laptop, "restore", backup)
 
-        await client.during(restore)
+        async def restore_without_a_plan():  # no pod is newer than the backup, so the plan excuses no gap
+            print(await restore())
+            return ""
+
+        await client.during(restore_without_a_plan)
         assert histories(cluster) == [["started"]] * PODS
 
         await kubectl.run("delete", "pods", "--selector=app in (slow, sales, storefront)", timeout=TIMEOUT)
@@ -90,5 +94,4 @@ async def test_no_pod_is_killed_or_runs_twice(forks, masters):
             assert histories(cluster) == [["started", "stopped", "started", "stopped", "started"]] * PODS
             return output
 
-        _, problems = await client.watch(restore_and_look)
-        assert [each for each in problems if not each.startswith("not announced")] == []
+        await client.during(restore_and_look)

@@ -64,7 +64,7 @@ async def take_back_a_change(cluster, kept, database):
     assert kept in names
     assert "mistake" not in names
     [previous] = set(master.machine.path(DISK).glob("kairos.previous.until-*")) - old_data
-    assert (previous / database).exists()
+    await eventually(lambda: master.machine.run("test", "-f", f"{DISK}/{previous.name}/set-aside.age"), TIMEOUT)
     assert master.machine.path(f"{DISK}/{database}").exists()
     await cluster.until_working()
 
