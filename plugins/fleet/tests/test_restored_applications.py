@@ -77,11 +77,12 @@ async def test_the_check_fails_with_the_reason_of_each_application(api, host, po
         await applications.wait_for_applications(host, 0, print)
 
 
-async def test_the_check_gives_up_early_on_a_pod_without_a_node(api, host, monkeypatch):
-    monkeypatch.setattr(applications, "NO_NODE", 0)
-    api.lists = [[pod("db", UNSCHEDULED, "")]]
-    with pytest.raises(OperationError, match="Unschedulable"):
-        await applications.wait_for_applications(host, 3600, print)
+async def test_an_application_whose_volume_must_be_restored_next_is_named_without_a_failure(api, host, monkeypatch):
+    monkeypatch.setattr(applications, "NO_VOLUME", 0)
+    stranded = pod("db", UNSCHEDULED, "")
+    stranded["spec"]["volumes"] = [{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}]
+    api.lists = [[stranded]]
+    assert await applications.wait_for_applications(host, 3600, print) == "StatefulSet shop/db (Unschedulable)"
 
 
 async def test_an_application_that_was_scaled_down_since_need_not_answer(api, host):

@@ -25,8 +25,8 @@ POLL = 1.0
 STARTING = 60.0
 """Seconds for which the check waits for further pods that are starting, once every application has a ready one."""
 
-NO_NODE = 60.0
-"""Seconds after which the check gives up if the remaining applications only wait for a node or a volume."""
+NO_VOLUME = 60.0
+"""Seconds after which the check ends if an application waits for a volume. The owner restores such volumes next."""
 
 MAX_NAMED = 5
 """Applications that a message names."""
@@ -38,7 +38,7 @@ class Survey:
 
     silent: dict[str, str] = field(default_factory=dict)
     starting: list[str] = field(default_factory=list)
-    lacks_only_nodes: bool = False
+    lacks_volume: bool = False  # for one of the silent applications
 
 
 def survey(applications: Collection[str], pods: Sequence[Pod], offline: Collection[str]) -> Survey:
@@ -48,7 +48,6 @@ def survey(applications: Collection[str], pods: Sequence[Pod], offline: Collecti
         if pod.owner and pod.is_active:
             by_owner.setdefault(f"{pod.owner[0]} {pod.namespace}/{pod.owner[1]}", []).append(pod)
     silent = {}
-    unscheduled = set()
     for name in applications:
         own = by_owner.get(name, [])
         online = [pod for pod in own if pod.node not in offline]
@@ -56,10 +55,10 @@ def survey(applications: Collection[str], pods: Sequence[Pod], offline: Collecti
             silent[name] = f"its pod is on {own[0].node}, which is offline" if own else "it has no pod"
         elif all(pod.trouble for pod in online):
             silent[name] = max(pod.trouble for pod in online if pod.trouble).message
-            unscheduled |= set() if any(pod.node for pod in online) else {name}
     placed = (pod for own in by_owner.values() for pod in own if pod.node and pod.node not in offline)
     starting = [f"{pod.namespace}/{pod.name}" for pod in placed if pod.trouble and not pod.trouble.is_stuck]
-    return Survey(silent, starting, lacks_only_nodes=bool(silent) and unscheduled == silent.keys())
+    stateful = (pod for name in silent for pod in by_owner.get(name, ()) if pod.template.claims)
+    return Survey(silent, starting, lacks_volume=any(pod.node in offline or not pod.has_sandbox for pod in stateful))
 
 
 async def mark_missing_pods(host: JobHost) -> None:
@@ -86,11 +85,14 @@ async def mark_missing_pods(host: JobHost) -> None:
                 logger.warning("cannot mark the pod %s as not ready: %s", metadata["name"], error)
 
 
-async def wait_for_applications(host: JobHost, timeout: float, report: Callable[[str], None]) -> None:
-    """Return when the applications answer that were ready in the backup. Raises OperationError otherwise."""
+async def wait_for_applications(host: JobHost, timeout: float, report: Callable[[str], None]) -> str:
+    """Return "" when the applications answer that were ready in the backup. Raises OperationError if they do not.
+
+    If one lacks its volume, return the names of those that do not answer instead. The others may depend on that one.
+    """
     restored = await _restored(host)
     deadline = time.monotonic() + timeout
-    last_silent = last_placed = time.monotonic()
+    last_silent = last_complete = time.monotonic()
     while True:
         try:
             found = await _survey(host, restored.applications if restored else ())
@@ -99,13 +101,15 @@ async def wait_for_applications(host: JobHost, timeout: float, report: Callable[
         now = time.monotonic()
         if found.silent:
             last_silent = now
-        if not found.lacks_only_nodes:
-            last_placed = now
+        if not found.lacks_volume:
+            last_complete = now
         if not found.silent and (not found.starting or now >= min(deadline, last_silent + STARTING)):
-            return
-        if found.silent and now >= min(deadline, last_placed + NO_NODE):
-            reasons = [f"{name} ({reason[:120]})" for name, reason in sorted(found.silent.items())]
-            raise OperationError(f"{_some(reasons)}. Kubernetes keeps trying. See: kairos status")
+            return ""
+        reasons = _some([f"{name} ({reason[:120]})" for name, reason in sorted(found.silent.items())])
+        if found.lacks_volume and now >= last_complete + NO_VOLUME:
+            return reasons
+        if found.silent and now >= deadline:
+            raise OperationError(f"{reasons}. Kubernetes keeps trying. See: kairos status")
         report(f"waiting for {_some(sorted(found.silent or found.starting))}")
         await asyncio.sleep(POLL)
 

@@ -129,7 +129,7 @@ async def restore(world: World, backup: Backup, target: Host, *options: str, for
 async def returning_masters(
     world: World, former: Sequence[Host], target: Host, *, has_fault: bool = False
 ) -> list[Host]:
-    """Return the `former` masters that a restore on one of them must have promoted again.
+    """Return the `former` masters that a restore on one of them must have kept.
 
     After a fault, the command may have been repeated while one of them was off.
     """
