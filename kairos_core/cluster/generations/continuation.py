@@ -45,7 +45,7 @@ AWAITS_RESTORE = (
     "kairos restore DESTINATION"
 )
 FENCED = "the cluster was restored on another master. This one keeps its old data, and joins again as a worker"
-REJOINS = "the cluster is being restored. This master keeps its old data, and joins the restored one when that is ready"
+REJOINS = "waiting for the restored master"
 PAUSED = (
     "the API server is paused for a move or a restore. To continue, run that command again. To cancel it: "
     "kairos cluster move-master --cancel"

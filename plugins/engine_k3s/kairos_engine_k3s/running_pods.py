@@ -55,7 +55,8 @@ class K3sRunningPods(RunningPods):
             is_alone = await stack.enter_async_context(self._any_containerd())
             chosen = set()
             for pod in await self._runtime.pods():
-                if pod.uid in uids and not (except_replicas and await self._runtime.is_replica(pod)):
+                may_run = bool(pod.containers) or not is_alone
+                if pod.uid in uids and may_run and not (except_replicas and await self._runtime.is_replica(pod)):
                     _log.info("stopping the pod %s, because the restored cluster does not run it here", pod.name)
                     chosen.add(pod.uid)
             if not chosen:
