@@ -41,7 +41,7 @@ async def type_the_commands(lab, commands):
     """Return the output for each sample, from three machines that lose a worker for a while, and then their master."""
     readme, tutorial, volumes, backups, upgrade, status, troubleshooting, lost_master = commands
     k3s = FakeK3s()
-    install_fake_k3s(lab.programs, version="v1.36.1+k3s1")
+    install_fake_k3s(lab.programs, version="v1.36.3+k3s1")
     laptop = Agent(await lab.add("laptop"))
     cluster = LabFleet(lab, laptop, Network.new(1, operator=True))
     config = cluster.network.cloud_config(vpn={"create": False}, volumes={"restic": RESTIC})  # virtual time has no VPN
