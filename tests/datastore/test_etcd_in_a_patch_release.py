@@ -106,13 +106,25 @@ def invent_etcd(first_patch):
     requirements._OLDEST_PREDECESSOR[8] = (7, 0)
 
 
+def crash_after_etcd(version):
+    """Let a version exit when its kubelet starts. Call it only in the scenario's process."""
+    serve = server.serve_kubelet_health
+
+    def crash(options):
+        if running_version() == version:
+            raise Fatal("kubelet exited")
+        serve(options)
+
+    server.serve_kubelet_health = crash
+
+
 async def undo_unknown_release(lab, first_patch, fails):
     invent_etcd(first_patch)
-    serve = server.serve_kubelet_health
-    server.serve_kubelet_health = lambda options: (fails and running_version() == UNKNOWN_NEW) or serve(options)
+    if fails:
+        crash_after_etcd(UNKNOWN_NEW)
     cluster = await Cluster().form(lab, UNKNOWN_OLD, has_etcd=True)
     await cluster.upgrade(UNKNOWN_NEW, code=int(fails))
-    is_rolled_back = cluster.engine.running(cluster.node).version == UNKNOWN_OLD
+    is_rolled_back = cluster.engine.starts(cluster.node)[-1].version == UNKNOWN_OLD
     is_restored = "This restores the backup" in await cluster.kairos("rollout undo --yes")
     assert await cluster.ready_version() == UNKNOWN_OLD
     return is_rolled_back, is_restored

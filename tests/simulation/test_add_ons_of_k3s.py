@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from kairos_testing.agents import Agent, Network, until
-from kairos_testing.k3s import running_version, server
+from kairos_testing.k3s import server
 from kairos_testing.k3s.log import log
 from kairos_testing.lifecycle.fake_k3s import FakeK3s
-from tests.datastore.test_etcd_in_a_patch_release import Cluster
+from tests.datastore.test_etcd_in_a_patch_release import Cluster, crash_after_etcd
 from tests.virtual_runs import run
 
 pytestmark = pytest.mark.simulation
@@ -55,8 +55,8 @@ def test_a_cluster_joins_another_with_any_add_on_of_k3s_but_with_no_manifest_of_
 
 
 async def upgrade_and_undo(lab, fails):
-    serve = server.serve_kubelet_health
-    server.serve_kubelet_health = lambda options: (fails and running_version() == NEWER) or serve(options)
+    if fails:
+        crash_after_etcd(NEWER)
     cluster = await Cluster().form(lab, OLDER, has_etcd=True)
     directory = cluster.node.path(MANIFESTS)
     (directory / "shop.yaml").write_text("kind: Service\n")
