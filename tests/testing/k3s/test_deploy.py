@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kairos_testing.k3s.deploy import Deployer
+from kairos_testing.k3s.deploy import Deployer, write_manifests
 from kairos_testing.k3s.store import Store
 
 VIP = "kind: DaemonSet\nmetadata: {name: vip, namespace: kube-system}\n"
@@ -87,3 +87,20 @@ def test_fake_servers_agree_on_the_latest_version_of_a_manifest(tmp_path: Path) 
     two.deploy("vip", "a", ())
     one.merge(two.copy())
     assert one.objects() == []
+
+
+def test_the_gateway_api_comes_with_1_37_and_stays_until_it_is_disabled(
+    store: Store, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def has_it_after_start(version: str, *disabled: str) -> bool:
+        monkeypatch.setenv("KAIROS_FAKE_VERSION", version)
+        write_manifests(tmp_path / "a", disabled)
+        Deployer(store, tmp_path / "a", disabled).look()
+        return "gateway-api-crd" in store.addons()
+
+    assert not has_it_after_start("v1.36.3+k3s1")
+    assert has_it_after_start("v1.37.3+k3s1")
+    assert "HelmChart/kube-system/gateway-api-crd" in store.objects()
+    assert has_it_after_start("v1.36.3+k3s1")
+    assert not has_it_after_start("v1.37.3+k3s1", "gateway-api-crd")
+    assert not (tmp_path / "a/gateway-api-crd.yaml").exists()
