@@ -44,7 +44,7 @@ COMMANDS = {
     "snapshot": "etcd-snapshot save",
 }
 
-_HELP_LINE = re.compile(r"(?m)^ +--?([\w-]+)( value)?(?:, -(\w)(?: value)?)?( \[ -)?.*?(?:\[\$(\w+)\])?$")
+_HELP_LINE = re.compile(r"(?m)^ +--?([\w-]+)( value| FILE)?(?:, -(\w)(?: value| FILE)?)?( \[ -)?.*?(?:\[\$(\w+)\])?$")
 """A flag's name, whether it takes a value, its short name, whether it may be repeated, and its variable."""
 
 _PROGRAMS = [pytest.param(False, id="fake")]
