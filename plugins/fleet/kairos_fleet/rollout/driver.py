@@ -28,6 +28,7 @@ from kairos_fleet.rollout.starting_pods import wait_for_starting_pods
 from kairos_fleet.rollout.state import TOPIC, Phase, State, Step, decode, encode
 from kairos_fleet.rollout.summary import Status, Summary, cordon_findings, findings, list_names, summarize
 from kairos_fleet.rollout.view import View, still_preparing
+from kairos_fleet.rollout.watches import Watches
 from kairos_fleet.storage import Blobs
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors
@@ -103,6 +104,7 @@ class Rollouts:
         self._request = asyncio.Event()  # the latest request for a local turn; it is set when the turn is granted
         self._is_ready = False
         self._has_cordons = False
+        self._watches = Watches(host)
         self._last_ready = time.monotonic()
         self.without_turns: frozenset[PeerId] = frozenset()
         """The masters that a local turn does not wait for, because their agents do not take turns."""
@@ -339,6 +341,7 @@ class Rollouts:
         if task.work is Work.CORDON:
             self._has_cordons = False
             if task.machines:
+                await self._watches.wait_until_back()
                 await wait_for_starting_pods(self._host)
             await cordons.cordon_only(self._host, view, task.machines, ignore_budgets=task.ignore_budgets)
         elif task.work is Work.BACKUP:
@@ -362,11 +365,12 @@ class Rollouts:
         else:
             assert order is not None
             action = await self.actions.load(order.kind)
-            methods = {Work.PREPARE: action.prepare, Work.APPLY: action.apply, Work.REVERT: action.revert}
-            need = await methods[task.work](order)
-            if task.work is Work.APPLY:
-                await wait_for_starting_pods(self._host)
-            return need
+            if task.work is Work.PREPARE:
+                return await action.prepare(order)
+            change = action.apply if task.work is Work.APPLY else action.revert
+            with self._watches.interrupted():
+                await change(order)
+            await wait_for_starting_pods(self._host)
         return None
 
     async def _wait_for_preparation(self, order: Order) -> None:
