@@ -18,8 +18,9 @@ from typing import Any
 from kairos_core.cluster.joining.node_name import NODE_NAME
 from kairos_core.errors import EngineError
 from kairos_core.kubernetes.objects import Object
-from kairos_sdk.engine.last_pods import LastPods, selector_without
+from kairos_sdk.engine.last_pods import LastPods, selector_without, selectors_of
 from kairos_sdk.kubernetes.drain_obstacles import is_drained, is_stopping
+from kairos_sdk.kubernetes.pods import claim_sources
 from kairos_sdk.kubernetes.tables import key_of
 from kairos_sdk.service.supervisor import complete_program
 
@@ -182,29 +183,27 @@ class Kubectl:
             return
         if not node.is_cordoned:
             await self._patch(node.name, {"metadata": {"labels": {label: "true"}}, "spec": {"unschedulable": True}})
-        kept = await self._replace_last_pods(node)
+        pods = [] if node.is_silent else await self.pods_on(node.name)
+        kept = await LastPods(self.items, self._change).replace(pods)
+        if any(claim_sources(pod["spec"]) for pod in pods):
+            # DNS and the ingress controller stop slowly. A pod that cannot move should not be down meanwhile.
+            await asyncio.gather(*(self._evict(node, each) for each in selectors_of(pods) - selectors_of(kept)))
         if failure := await self._evict_and_wait(node, kept):
             advice = f"See: kubectl get pods -A --field-selector spec.nodeName={node.name}"
             if failure.is_budget:
                 advice = "To stop such pods anyway: kairos rollout resume --ignore-budgets"
             raise EngineError(f"{node.name} cannot be drained: {failure.reason}. {advice}")
 
-    async def _replace_last_pods(self, node: ClusterNode) -> list[Object]:
-        """Return the last ready pods of DNS and of the ingress controller that have got no replacement."""
-        if node.is_silent:
-            return []
-        return await LastPods(self.items, self._change).replace(await self.pods_on(node.name))
-
     async def _evict_and_wait(self, node: ClusterNode, kept: Sequence[Object]) -> _Failure | None:
         """Run `kubectl drain`, and give the remaining pods their grace periods. Return None on success."""
-        if (failure := await self._evict(node, kept)) is None:
+        if (failure := await self._evict(node, selector_without(kept))) is None:
             return None
         try:
             pods = [pod for pod in await self.pods_on(node.name) if key_of(pod) not in map(key_of, kept)]
         except EngineError:
             return failure
         if not pods:  # the last one has only just gone, or no pod was the cause
-            return await self._evict(node, kept)
+            return await self._evict(node, selector_without(kept))
         return await self._wait_for(pods, node, kept, failure)
 
     async def _wait_for(
@@ -220,7 +219,7 @@ class Kubectl:
             if await self._is_silent(node.name):
                 return _Failure("its kubelet has stopped reporting")
             await asyncio.sleep(RETRY_PAUSE)
-            if (failure := await self._evict(node, kept)) is None:
+            if (failure := await self._evict(node, selector_without(kept))) is None:
                 return None
             awaited = {pod["metadata"]["uid"] for pod in pods}
             with suppress(EngineError):  # the known grace periods still limit the wait
@@ -253,7 +252,8 @@ class Kubectl:
             raise EngineError(f"kubectl {' '.join(arguments[:3])} has failed: {complaint(errors)}")
 
     async def _drain(self, node: ClusterNode) -> None:
-        await self._replace_last_pods(node)  # the node goes for good, so no pod can stay
+        if not node.is_silent:  # the node goes for good, so a pod without a replacement cannot stay
+            await LastPods(self.items, self._change).replace(await self.pods_on(node.name))
         kubectl = replace(self, ignore_budgets=True) if node.is_silent else self
         if (failure := await kubectl._evict(node)) is None:
             return
@@ -270,14 +270,14 @@ class Kubectl:
             return next((pod for pod in await self.pods_on(node.name) if is_stopping(pod, time.time())), None)
         return None
 
-    async def _evict(self, node: ClusterNode, kept: Sequence[Object] = ()) -> _Failure | None:
-        """Run `kubectl drain` once, for all pods but the `kept` ones. Return None on success."""
+    async def _evict(self, node: ClusterNode, selector: str = "") -> _Failure | None:
+        """Run `kubectl drain` once, for the pods that match a label selector. Return None on success."""
         flags = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT}s"]
         if node.is_silent:
             # Both are needed: the time to skip counts from the end of the grace period. Source: cluster-api#10706.
             flags += ["--grace-period=1", "--skip-wait-for-delete-timeout=1"]
-        if kept:
-            flags.append(f"--pod-selector={selector_without(kept)}")
+        if selector:
+            flags.append(f"--pod-selector={selector}")
         if self.ignore_budgets:
             flags.append("--disable-eviction")
         try:

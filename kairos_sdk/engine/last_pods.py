@@ -122,6 +122,11 @@ class LastPods:
         await self.run("patch", "pod", metadata["name"], namespace, "--type=merge", f"--patch={patch}")
 
 
+def selectors_of(pods: Sequence[Object]) -> set[str]:
+    """Return a label selector for the pods of DNS among these, and one for those of each ingress controller."""
+    return {"=".join(_label_of_purpose(pod)) for pod in pods if _is_essential(pod)}
+
+
 def selector_without(pods: Sequence[Object]) -> str:
     """Return a label selector that leaves out these pods of DNS or of an ingress controller."""
     return ",".join(sorted({f"{key}!={value}" for key, value in map(_label_of_purpose, pods)}))

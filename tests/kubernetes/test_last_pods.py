@@ -40,6 +40,7 @@ class Kubernetes:
         self.outcome = READY
         self.refusal = ""
         self.outages = []
+        self.drains = []
         self._starts = []
 
     def add(self, deployment, node, status=READY, **spec):
@@ -97,6 +98,7 @@ class Kubernetes:
             self._starts.append((self.now, self.add(name.partition("-")[0], "b", STARTING)))
 
     def _evict(self, node, selector):
+        self.drains.append(selector)
         had_pods = [each for each in LABELS if self.ready_on(each)]
         self.pods = [pod for pod in self.pods if pod["spec"]["nodeName"] != node or not is_selected(pod, selector)]
         self.outages += [each for each in had_pods if not self.ready_on(each)]
@@ -176,6 +178,14 @@ async def test_the_last_pod_returns_to_its_replica_set_if_the_replacement_is_bro
     assert cluster.ready_on("traefik") == ["a"]
     assert last["metadata"]["labels"] == {**LABELS["traefik"], HASH: "abc"}
     assert limit < cluster.now < limit + 30
+
+
+async def test_a_database_keeps_running_while_the_ingress_controller_stops(cluster):
+    cluster.add("traefik", "a")
+    other = cluster.add("traefik", "b")
+    cluster.add("web", "a", volumes=[{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}])
+    await for_maintenance()
+    assert (cluster.drains, cluster.pods) == (["app.kubernetes.io/name=traefik", ""], [other])
 
 
 async def test_a_removed_node_keeps_no_pod(cluster):
