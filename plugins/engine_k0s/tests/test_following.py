@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from kairos_engine_k0s.former_cluster import CNI_CONFIG
 
 from kairos_core import EngineError, EngineState, Join, Role, SecretStr
 from kairos_sdk.datastore.files import SnapshotFiles
@@ -35,6 +36,21 @@ async def test_a_master_creates_a_new_cluster_with_new_keys_and_keeps_the_old_on
         await reached(engine, EngineState.READY)
     assert (data / "pki/ca.key").read_text() != old_key
     assert [each.read_text() for each in data.glob("pki.until-*/ca.key")] == [old_key]
+
+
+@pytest.mark.system
+async def test_a_master_that_rejoins_after_a_restore_keeps_the_network_of_its_pods(machine):
+    first, join = await begun(machine("first"), role=Role.CLUSTER_INIT)
+    second = machine("second")
+    engine = await joined(second, Role.HA, join)
+    network = second.root / CNI_CONFIG.lstrip("/")
+    network.parent.mkdir(parents=True, exist_ok=True)
+    network.touch()
+    await first.expel("second")  # like a restored etcd, it then lacks this member
+    await engine.apply(replace(second.plan(Role.HA, join), new_cluster="kairos-1/x1"))
+    await reached(engine, EngineState.READY)
+    assert len(list(second.root.glob("var/lib/k0s/etcd.until-*"))) == 1
+    assert network.exists()
 
 
 @pytest.mark.system

@@ -15,11 +15,13 @@ from kairos_engine_kubeadm.membership import Membership
 from kairos_engine_kubeadm.settings import KubeadmSettings
 from kairos_engine_kubeadm.tokens import JoinSecrets
 
-from kairos_core import EngineError, Role, Snapshot
+from kairos_core import EngineError, Join, Role, Snapshot
 from kairos_sdk.host.trees import delete_trees
 from kairos_sdk.service.child_process import ChildProcess
+from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.plans import NETWORKS, plan_of
+from kairos_testing.supervisors import FakeSupervisor
 
 SNAPSHOT = Snapshot(engine="kubeadm", version="v1.34.3", kind="etcd", cluster_uid="uid-1", node_name="edge-1")
 
@@ -93,3 +95,28 @@ async def test_a_former_master_keeps_the_keys_and_data_of_linked_directories_fro
     for link in links:
         assert list(link.resolve(strict=True).iterdir()) == []
         assert len(list(link.parent.glob(f"{link.name}.until-*/secret"))) == 1
+
+
+async def test_a_master_that_rejoins_after_a_restore_sets_its_data_aside_once_and_must_join_again(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr("kairos_engine_kubeadm.bootstrap.reset_node", lambda disk: asyncio.sleep(0))
+    monkeypatch.setattr("kairos_engine_kubeadm.engine.require", lambda name, root: name)
+    monkeypatch.setattr("kairos_engine_kubeadm.engine.refuse_foreign", lambda root, intent: None)
+    for step in ("converge_kubelet", "run"):
+        monkeypatch.setattr(f"kairos_engine_kubeadm.engine.Reconciler.{step}", lambda self: asyncio.sleep(0))
+    secrets = JoinSecrets.of_master("a" * 64, "0" * 64)
+    bootstrap = Bootstrap(Disk(paths.HOME, tmp_path), KubeadmSettings())
+    joined = Membership(
+        is_master=True, address="10.1.0.7", ca_hash="0" * 64, secret="a" * 64, revocations=0, is_complete=True
+    )
+    plan = plan_of(Role.HA, NETWORKS["vpn"], Join("https://10.1.0.8:6443", secrets.master_token()))
+    plan = replace(plan, new_cluster="kairos-1/x1", attachment=replace(plan.attachment, node_ip=joined.address))
+    member = tmp_path / "var/lib/etcd/member"
+    Disk(paths.HOME, tmp_path).write(File(paths.KUBELET_KUBECONFIG, ""))
+    for data in ("outdated", "restored"):
+        (member / data).mkdir(parents=True)
+        bootstrap.save(joined)
+        await KubeadmEngine(root=tmp_path, supervisor=FakeSupervisor()).apply(plan)
+        assert bootstrap.record().is_complete == (data == "restored")
+    assert [each.name for each in member.parent.glob("member.until-*/*")] == ["outdated"]

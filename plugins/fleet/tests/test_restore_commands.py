@@ -149,6 +149,31 @@ def test_a_restore_asks_for_a_new_kubeconfig_only_if_the_master_changes(api, mon
     assert result.stdout.endswith("kairos get-kubeconfig --merge\n") == needs_kubeconfig
 
 
+def three_masters(api, monkeypatch, *, is_ready, old):
+    """`old` is the master that has Kairos 0.9.0, or "laptop", whose agent then orders only one master."""
+    progress = asdict(Progress(generation=1, has_data=True, is_ready=is_ready))
+    peers = {name: str(Identity(name.encode() * 32).peer_id) for name in "abc"}
+    rows = [{"peer": peer, "name": name, "role": "master/ha", "progress": progress} for name, peer in peers.items()]
+    get = api.get
+    masters = {"master_peers": list(peers.values()), "machines": rows}
+    monkeypatch.setattr(api, "get", lambda *route: get(*route) | (masters if route == ("fleet", "masters") else {}))
+    monkeypatch.setattr(api, "post", lambda *_: {"masters": ["a"] if old == "laptop" else list(peers)})
+    monkeypatch.setattr(commands.Session, "restores_in_place", lambda _, machine: machine.name != old)
+    return CliRunner().invoke(commands.restore, [listed(1).record.id, "--dry-run"])
+
+
+@pytest.mark.parametrize("old", ["a", "c", "laptop"])
+def test_several_masters_are_restored_only_after_the_upgrade_of_an_old_agent(api, monkeypatch, old) -> None:
+    refusal = str(three_masters(api, monkeypatch, is_ready=True, old=old).exception)
+    assert refusal.startswith("nothing was changed, because")
+    assert refusal.endswith("First run: kairos upgrade agent")
+
+
+def test_a_broken_cluster_with_an_old_agent_is_restored_with_one_master(api, monkeypatch) -> None:
+    plan = three_masters(api, monkeypatch, is_ready=False, old="c").output
+    assert "The cluster continues with one master, because the Kairos on c is too old" in plan
+
+
 def test_a_dry_run_prints_the_plan_and_changes_nothing(api, monkeypatch) -> None:
     monkeypatch.setattr(api, "put", lambda *_: pytest.fail("a request was sent"))
     result = CliRunner().invoke(commands.restore, ["--dry-run", "--yes"])

@@ -133,8 +133,8 @@ async def _wants_pods(api: KubernetesClient, application: str) -> bool:
     if found is None or "deletionTimestamp" in found["metadata"]:
         return False
     if kind == "DaemonSet":
-        return found.get("status", {}).get("desiredNumberScheduled") != 0
-    return found["spec"].get("replicas") != 0
+        return bool(found.get("status", {}).get("desiredNumberScheduled", 1))
+    return bool(found["spec"].get("replicas", 1))
 
 
 async def _restored(host: JobHost) -> RestoredWorkloads | None:
