@@ -12,6 +12,8 @@ from kairos_sdk.datastore.grpc import integers
 from kairos_sdk.datastore.stored_objects import PROTOBUF, protobuf_field
 
 _PODS = "/registry/pods/"
+_NODES = "/registry/minions/"
+_MASTER_LABEL = b"node-role.kubernetes.io/control-plane"
 
 _APPLICATIONS = {
     "/registry/deployments/": ("Deployment", "readyReplicas", 7),
@@ -20,7 +22,7 @@ _APPLICATIONS = {
 }
 """Each kind, with the name and the number of the field in its status that counts the ready pods."""
 
-PREFIXES = (_PODS, *_APPLICATIONS)
+PREFIXES = (_PODS, _NODES, *_APPLICATIONS)
 """The keys that `read_workloads` needs begin with these."""
 
 
@@ -28,18 +30,22 @@ PREFIXES = (_PODS, *_APPLICATIONS)
 class StoredWorkloads:
     """`pods` has the node of each scheduled pod, by the pod's UID.
 
-    `applications` are those with a ready pod, each as "KIND NAMESPACE/NAME".
+    `applications` are those with a ready pod, each as "KIND NAMESPACE/NAME". `masters` are names of Nodes.
     """
 
     pods: Mapping[str, str] = field(default_factory=dict)
     applications: Sequence[str] = ()
+    masters: Sequence[str] = ()
 
 
 def read_workloads(changes: Iterable[tuple[str, bytes]]) -> StoredWorkloads:
     """Read keys and values, oldest first. An empty value is a deletion. An encrypted object counts as missing."""
     pods: dict[str, tuple[str, str]] = {}
     applications: dict[str, str] = {}
+    is_master: dict[str, bool] = {}
     for key, stored in changes:
+        if key.startswith(_NODES):
+            is_master[key.removeprefix(_NODES)] = _MASTER_LABEL in stored
         pods.pop(key, None)
         applications.pop(key, None)
         with suppress(ValueError, LookupError, TypeError):
@@ -48,7 +54,11 @@ def read_workloads(changes: Iterable[tuple[str, bytes]]) -> StoredWorkloads:
             for prefix, (kind, name, number) in _APPLICATIONS.items():
                 if key.startswith(prefix) and _status_field(stored, name, number):
                     applications[key] = f"{kind} {key.removeprefix(prefix)}"
-    return StoredWorkloads({uid: node for uid, node in pods.values() if node}, sorted(applications.values()))
+    return StoredWorkloads(
+        pods={uid: node for uid, node in pods.values() if node},
+        applications=sorted(applications.values()),
+        masters=sorted(name for name in is_master if is_master[name]),
+    )
 
 
 def _uid_and_node(stored: bytes) -> tuple[str, str]:

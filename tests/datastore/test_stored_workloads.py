@@ -33,7 +33,7 @@ def test_the_last_version_of_each_scheduled_pod_counts():
         ("/registry/pods/shop/encrypted", b"k8s:enc:aescbc:v1:key:\xff"),
         ("/registry/pods/shop/json", json.dumps({"metadata": {"uid": "json"}, "spec": {"nodeName": "c"}}).encode()),
     ]
-    assert read_workloads(changes) == StoredWorkloads({"second": "b", "json": "c"}, [])
+    assert read_workloads(changes) == StoredWorkloads({"second": "b", "json": "c"}, [], [])
 
 
 def test_only_applications_with_a_ready_pod_count():
@@ -45,6 +45,12 @@ def test_only_applications_with_a_ready_pod_count():
         ("/registry/daemonsets/shop/logs", json.dumps({"status": {"numberReady": 3}}).encode()),
     ]
     assert read_workloads(changes).applications == ["DaemonSet shop/logs", "Deployment shop/web", "StatefulSet shop/db"]
+
+
+def test_a_node_counts_as_a_master_only_if_its_last_version_has_that_label():
+    master = stored(field(11, encode(b"node-role.kubernetes.io/control-plane", b"true")))
+    changes = [("a", master), ("b", master), ("b", b""), ("b", stored())]
+    assert read_workloads((f"/registry/minions/{name}", value) for name, value in changes).masters == ["a"]
 
 
 @seed(1)

@@ -148,6 +148,13 @@ async def test_a_former_master_that_was_off_stops_its_pods_unasked(site):
     assert site.running()["former"] == []
 
 
+async def test_a_worker_that_is_a_master_in_the_backup_stops_all_pods_before_its_node_is_deleted(site):
+    backup = data_directory(site.first.state_directory, "x1")
+    write_stored(backup, StoredWorkloads({"dns": "first", "db-2": "worker"}, masters=["first", "worker"]))
+    await start(site.first)
+    assert (site.running()["first"], site.running()["worker"]) == (["dns"], [])
+
+
 async def test_neither_a_broken_nor_an_old_machine_prevents_the_restore(site, monkeypatch):
     monkeypatch.setattr(pods, "PATIENCE", 0.05)
     site.machines[SECOND].runtime.is_broken = True

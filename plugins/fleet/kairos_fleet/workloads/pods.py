@@ -5,10 +5,10 @@ may still run. And a kubelet that has restarted gives an unknown pod no grace pe
 machine, after it has restored the data and before its API server starts:
 
     running-pods   the answer has the UIDs of the machine's "pods", or null if its engine cannot tell
-    stop-pods      stop these "pods", which the backup lacks. Answered like `Fleet.poll`
+    stop-pods      stop these "pods", which the backup lacks, or all if the machine "loses_node". Answered like `Fleet.poll`
 
 Replicas (see `RunningPods.stop`) keep serving until their kubelet ends them, or until just before it restarts.
-A former master that becomes a worker loses its Node, so it stops all its pods.
+A worker loses its Node if it is a master in the backup, or was one until the restore. So it stops all its pods.
 """
 
 import asyncio
@@ -24,6 +24,7 @@ from kairos_fleet.messages import Message, ask
 from kairos_fleet.restore_requests import TOPIC, Progress
 from kairos_fleet.settings import RESTORES_IN_PLACE
 from kairos_fleet.workloads.restored import RestoredWorkloads, read_stored
+from kairos_sdk.datastore.stored_workloads import StoredWorkloads
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.blocking import finish_in_thread
 
@@ -93,16 +94,17 @@ class RestoredPods:
     async def _answer(self, request: Message) -> Message:
         self._was_running = self._was_running or await self._is_running()
         if isinstance(uids := request.get("pods"), list):
-            return await self._poll(f"stop-pods {request['origin']}", partial(self._stop, set(map(str, uids))))
+            stop = partial(self._stop, set(map(str, uids)), loses_node=request.get("loses_node") is True)
+            return await self._poll(f"stop-pods {request['origin']}", stop)
         running = await self._pods.uids() if self._pods else None
         return {"pods": None if running is None else sorted(running)}
 
-    async def _stop(self, unknown: Collection[str]) -> None:
+    async def _stop(self, unknown: Collection[str], *, loses_node: bool = False) -> None:
         cluster = self._host.cluster
         if self._pods is None or cluster is None:
             return
         async with self._stopping:
-            if _loses_node(self._host.me, cluster):
+            if loses_node or (cluster.has_outdated_data and self._host.me.peer not in cluster.masters):
                 await self._pods.stop(await self._pods.uids() or ())
             else:
                 self._unknown |= set(unknown)
@@ -116,15 +118,16 @@ class RestoredPods:
         machines = self._inventory.machines()
         able = {peer for peer, each in machines.items() if RESTORES_IN_PLACE in each.accepts} | {host.me.peer}
         members = [each for each in host.cluster_members() if each.node and each.peer in able]
-        known = None if cluster.has_external_datastore else stored.pods.keys()
-        answers = await asyncio.gather(*(self._stop_on(each, cluster.origin, known) for each in members))
+        answers = await asyncio.gather(*(self._stop_on(each, cluster, stored) for each in members))
         running = {each.node.lower(): uids for each, uids in zip(members, answers, strict=True) if uids is not None}
         missing = [uid for uid, node in stored.pods.items() if node in running and uid not in running[node]]
         restored = RestoredWorkloads(origin=cluster.origin, missing_pods=missing, applications=stored.applications)
         await finish_in_thread(restored.save, self._host.state_directory)
 
-    async def _stop_on(self, member: Member, origin: str, known: Collection[str] | None) -> set[str] | None:
-        """Make a machine stop the pods that are not `known`. Return all that it had, or None if it does not tell."""
+    async def _stop_on(self, member: Member, cluster: ClusterInfo, stored: StoredWorkloads) -> set[str] | None:
+        """Make a machine stop the pods that the backup lacks. Return all that it had, or None if it does not tell."""
+        origin = cluster.origin
+        loses_node = member.node.lower() in stored.masters and member.peer not in cluster.masters
         deadline = time.monotonic() + PATIENCE
         while self._host.is_online(member.peer):
             try:
@@ -132,8 +135,8 @@ class RestoredPods:
                 if not isinstance(listed, list):
                     return None
                 running = set(map(str, listed))
-                unknown = [] if known is None else sorted(running.difference(known))
-                request = {"request": "stop-pods", "origin": origin, "pods": unknown}
+                unknown = [] if cluster.has_external_datastore else sorted(running.difference(stored.pods))
+                request = {"request": "stop-pods", "origin": origin, "pods": unknown, "loses_node": loses_node}
                 while (await self._ask(member, request)).get("done") is False:
                     logger.info("waiting for the pods on %s that the backup lacks to stop", member.name)
                 return running
@@ -161,7 +164,3 @@ class RestoredPods:
         entries = self._host.cluster_entries(TOPIC)
         reports = (Progress.from_json(entries[peer]) for peer in cluster.masters & entries.keys())
         return [each for each in reports if each.generation == cluster.generation]
-
-
-def _loses_node(me: Member, cluster: ClusterInfo) -> bool:
-    return cluster.has_outdated_data and me.peer not in cluster.masters
