@@ -3,6 +3,8 @@
 from abc import ABC, abstractmethod
 from collections.abc import Collection
 
+__all__ = ["RunningPods"]
+
 
 class RunningPods(ABC):
     """The pods of this machine's container runtime, except static pods. A restore stops those that its backup lacks.

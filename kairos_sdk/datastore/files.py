@@ -133,12 +133,6 @@ class SnapshotFiles:
         """Return the version of the etcd that wrote the data, such as (3, 6, 0)."""
         return await finish_in_thread(etcd.version_of, self._data)
 
-    async def workloads(self) -> StoredWorkloads:
-        """Return the pods and the applications in the data. An external database, or another kind, gives none."""
-        if self.kind not in _FORMATS:
-            return StoredWorkloads()
-        return await finish_in_thread(read_workloads, _FORMATS[self.kind].changes(self._data, PREFIXES))
-
     async def export_data(self, target: Path) -> None:
         """Copy the snapshot's data to `target` for a restore.
 
@@ -184,6 +178,13 @@ class SnapshotFiles:
                 raise ValueError(f"the backup's file {name[:80]!r} is missing, truncated or altered")
         if (found := _UID_READERS[self.kind](self._data)) != cluster_uid:
             raise ValueError(f"the backup contains the cluster {found}, but its description names {cluster_uid}")
+
+
+def workloads_in(directory: Path, kind: str) -> StoredWorkloads:
+    """Return the pods and the applications of a snapshot, if it has objects. Blocks. Raises OSError, ValueError."""
+    if kind not in _FORMATS:
+        return StoredWorkloads()
+    return read_workloads(_FORMATS[kind].changes(directory / f"{kind}.db", PREFIXES))
 
 
 def check_restore_space(directory: Path, size: int) -> None:

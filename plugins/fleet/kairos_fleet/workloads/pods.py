@@ -5,7 +5,7 @@ may still run. And a kubelet that has restarted gives an unknown pod no grace pe
 machine, after it has restored the data and before its API server starts:
 
     running-pods   the answer has the UIDs of the machine's "pods", or null if its engine cannot tell
-    stop-pods      stop these "pods", which the backup lacks, or all if the machine "loses_node". Answered like `Fleet.poll`
+    stop-pods      stop these "pods", which the backup lacks, or all with "loses_node". Answered like `Fleet.poll`
 
 Replicas (see `RunningPods.stop`) keep serving until their kubelet ends them, or until just before it restarts.
 A worker loses its Node if it is a master in the backup, or was one until the restore. So it stops all its pods.
