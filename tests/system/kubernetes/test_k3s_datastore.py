@@ -13,7 +13,7 @@ from kairos_testing.kubernetes import K3sRelease, selected_distribution
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError
 from tests.system.deploy.effects_of_changes import SERVER, database_of, kubectl_on
-from tests.system.real_cluster import TIMEOUT, are_ready, logs_on_failure
+from tests.system.real_cluster import KEY, TIMEOUT, are_ready, logs_on_failure
 
 pytestmark = [
     pytest.mark.system,
@@ -30,7 +30,7 @@ RESTRICTIONS = "etcd-snapshot-restrictions"
 
 
 async def output_of(machine, *words):
-    return (await machine.run(*words, timeout=TIMEOUT)).stdout
+    return (await machine.run(*words, env=KEY, timeout=TIMEOUT)).stdout
 
 
 def is_encrypting(master):
@@ -72,7 +72,12 @@ async def test_an_interrupted_encryption_is_finished_and_a_backup_after_a_rotati
     async with Lab(1, containers=True) as lab, logs_on_failure(lab):
         [master] = lab.machines
         await release.install(master)
-        [agent] = await launch([master], Network.new(1), sections=sections)
+        network = Network.new(1, operator=True)
+        key_file = master.path(KEY["KAIROS_OPERATOR_KEY"])
+        key_file.parent.mkdir(exist_ok=True)
+        key_file.touch(0o600)
+        key_file.write_text(network.operator_key)
+        [agent] = await launch([master], network, sections=sections)
         await until([agent], are_ready, TIMEOUT, "Kubernetes is ready")
         kubectl = kubectl_on(master)
         await kubectl.run("create", "secret", "generic", "earlier", f"--from-literal=password={PASSWORD}")
