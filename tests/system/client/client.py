@@ -64,7 +64,8 @@ class Client:
     async def during(self, operation):
         """Await `operation()`, and return its result: the output of a command, with its plan.
 
-        Fails on a lost write, on a database that was killed, and on a gap that the plan has not announced.
+        Fails on a lost write, on a database that was killed, and on a gap that the plan has not announced. Pages and
+        names must answer when the command has ended.
         """
         output, problems = await self.watch(operation)
         assert not problems, "\n".join(problems)
@@ -94,6 +95,8 @@ class Client:
         while self.reboots:
             gaps = without_reboot(gaps, *self.reboots.popitem())
         problems = [f"not announced: {gap.describe(began)}" for gap in gaps if not is_announced(gap, output)]
+        late = [gap for gap in gaps if gap.kind is not Kind.WRITE and gap.ended > ended]
+        problems += [f"after the command's success: {gap.describe(began)}" for gap in late]
         if lost := await self._lost_rows(pages):
             problems.append(f"the database has lost acknowledged rows: {lost}")
         if await self._crashes() != crashes:
