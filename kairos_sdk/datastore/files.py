@@ -77,7 +77,7 @@ class SnapshotFiles:
         await finish_in_thread(sqlite.copy if self.kind == "sqlite" else etcd.copy_stopped, database, self._data)
 
     async def add_running_etcd(
-        self, authority: Path, certificate: Path, key: Path, port: int = etcd.CLIENT_PORT
+        self, authority: Path, certificate: Path, key: Path, *, port: int = etcd.CLIENT_PORT
     ) -> None:
         """Add the data of this machine's running etcd to the snapshot, using the given client certificate."""
         await etcd.download((authority, certificate, key), self._data, port)

@@ -49,7 +49,7 @@ async def save_data(files: SnapshotFiles, server: ServerDirectory, launch: Launc
         await files.add_database(server.path / SQLITE)
     else:
         authority, certificate, key = etcd_client_files(server.path)
-        await files.add_running_etcd(authority, certificate, key, launch.etcd_port)
+        await files.add_running_etcd(authority, certificate, key, port=launch.etcd_port)
 
 
 async def fill_server(files: SnapshotFiles, server: ServerDirectory, k3s: IsolatedServer, launch: Launch) -> None:

@@ -52,7 +52,7 @@ class Machine:
         rollouts = SimpleNamespace(orders=self.orders.copy, fetch=self.fetch)
         settings = SimpleNamespace(accepts=["kubernetes"])
         self.fleet = SimpleNamespace(host=host, directory=root, rollouts=rollouts, settings=settings)
-        self.fleet.inventory = AsyncMock()
+        self.fleet.inventory = AsyncMock(observe_etcd=AsyncMock(return_value={}))
         self.action = action.KubernetesUpgrade(self.fleet)
         rollouts.actions = SimpleNamespace(load=AsyncMock(return_value=self.action))
 
