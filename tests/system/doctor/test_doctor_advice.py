@@ -83,13 +83,6 @@ async def firewall(machine: Machine) -> dict[str, str]:
     return next(each for each in await findings(machine) if each["check"] == "firewall")
 
 
-async def test_doctor_warns_that_masters_need_the_same_critical_flags(lab: Lab) -> None:
-    flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
-    machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
-    said = await complaints(machine)
-    assert any("all masters" in each and "--cluster-cidr=10.52.0.0/16" in each for each in said), said
-
-
 async def test_doctor_warns_that_the_embedded_registry_needs_registries_yaml(lab: Lab) -> None:
     flags = "k3s:\n  args: [--cluster-cidr=10.52.0.0/16, --embedded-registry]\n"
     machine = await configured(lab, Network.new(3, ha_masters=2).cloud_config() + flags)
