@@ -28,8 +28,8 @@ logger = logging.getLogger(__name__)
 
 SUFFIX = ".kairos-damaged"
 
-MAX_KEPT = 20
-"""The most damaged files that a state directory keeps. The oldest are deleted."""
+MAX_KEPT = 50
+"""The most damaged files that a state directory keeps. The oldest are deleted. One power cut can damage over 20."""
 
 MAX_LEDGERS = 3
 """The most damaged ledgers that are kept. Each may have several megabytes."""
