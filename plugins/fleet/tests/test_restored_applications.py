@@ -1,6 +1,7 @@
 """A restore succeeds when the applications answer that were ready in its backup."""
 
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 from kairos_fleet.workloads import applications
@@ -45,6 +46,7 @@ def api(monkeypatch):
     api = Api()
     monkeypatch.setattr(applications, "_client", lambda host: api)
     monkeypatch.setattr(applications, "POLL", 0)
+    monkeypatch.setattr(applications, "RECONNECTION", 0)
     return api
 
 
@@ -83,6 +85,16 @@ async def test_an_application_whose_volume_must_be_restored_next_is_named_withou
     stranded["spec"]["volumes"] = [{"name": "data", "persistentVolumeClaim": {"claimName": "db"}}]
     api.lists = [[stranded]]
     assert await applications.wait_for_applications(host, 3600, print) == "StatefulSet shop/db (Unschedulable)"
+
+
+@pytest.mark.parametrize(("missing", "waits"), [(["db"], 1), ([], 0)])
+async def test_the_check_waits_for_the_nodes_only_if_pods_were_restarted(api, host, monkeypatch, missing, waits):
+    monkeypatch.setattr(applications, "RECONNECTION", 120)
+    monkeypatch.setattr(applications.asyncio, "sleep", sleep := AsyncMock())
+    RestoredWorkloads(origin="x1", missing_pods=missing, applications=[]).save(host.state_directory)
+    api.lists = [[]]
+    await applications.wait_for_applications(host, 3600, print)
+    assert [call.args[0] for call in sleep.await_args_list] == [pytest.approx(120, abs=30)] * waits
 
 
 async def test_an_application_that_was_scaled_down_since_need_not_answer(api, host):

@@ -28,6 +28,11 @@ STARTING = 60.0
 NO_VOLUME = 60.0
 """Seconds after which the check ends if an application waits for a volume. The owner restores such volumes next."""
 
+RECONNECTION = 120.0
+"""Seconds after the return of the API in which kube-proxy and the ingress controller may not watch it yet. Until then,
+they send requests to the pods that the restore has stopped. Nothing reports when they are back: see rollout/watches.py.
+"""
+
 MAX_NAMED = 5
 """Applications that a message names."""
 
@@ -93,6 +98,7 @@ async def wait_for_applications(host: JobHost, timeout: float, report: Callable[
     restored = await _restored(host)
     deadline = time.monotonic() + timeout
     last_silent = last_complete = time.monotonic()
+    reconnected = time.monotonic() + (RECONNECTION if restored and restored.missing_pods else 0)
     while True:
         try:
             found = await _survey(host, restored.applications if restored else ())
@@ -104,6 +110,9 @@ async def wait_for_applications(host: JobHost, timeout: float, report: Callable[
         if not found.lacks_volume:
             last_complete = now
         if not found.silent and (not found.starting or now >= min(deadline, last_silent + STARTING)):
+            if (seconds := min(deadline, reconnected) - now) > 0:
+                report("waiting until all nodes send requests to the restarted pods")
+                await asyncio.sleep(seconds)
             return ""
         reasons = _some([f"{name} ({reason[:120]})" for name, reason in sorted(found.silent.items())])
         if found.lacks_volume and now >= last_complete + NO_VOLUME:
