@@ -252,7 +252,7 @@ class Kubectl:
             raise EngineError(f"kubectl {' '.join(arguments[:3])} has failed: {complaint(errors)}")
 
     async def _drain(self, node: ClusterNode) -> None:
-        if not node.is_silent:  # the node goes for good, so a pod without a replacement cannot stay
+        if not node.is_silent:  # the node is removed, so a pod without a replacement cannot stay
             await LastPods(self.items, self._change).replace(await self.pods_on(node.name))
         kubectl = replace(self, ignore_budgets=True) if node.is_silent else self
         if (failure := await kubectl._evict(node)) is None:
