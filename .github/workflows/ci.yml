@@ -43,6 +43,7 @@ jobs:
     env:
       KAIROS_PUBLIC_DHT: "off"
       KAIROS_PORTMAP: "off"
+      KAIROS_PUBLIC_K3S: "off"
       KAIROS_RESTIC_URL: "off"
     steps:
       - uses: actions/checkout@v7

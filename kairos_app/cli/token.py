@@ -36,9 +36,6 @@ Put the token into a file that only you can read:
   #cloud-config
   p2p:
     network_token: TOKEN
-  k3s:
-    install:
-      channel: stable  # downloads k3s if the machine has none
 """
 
 _interval = click.argument("interval", type=WholeSeconds(1, 2**63 - 1), default=3600)
@@ -88,7 +85,6 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     a random VPN subnet that this machine does not use. With --nodes, the VPN and pod subnets are large enough.
     """
     from kairos_app.cli.operator_key import ensure_key
-    from kairos_core.cluster.addresses.address_pool import pod_network_for
 
     if renew is not None:
         _print_renewed(renew)
@@ -103,14 +99,7 @@ def create_config(interval: int, nodes: int | None, no_operator_key: bool, appro
     make_stdout_private()
     click.echo("\n".join(_config_lines(token, nodes or 1)))
     if sys.stderr.isatty():  # a script may take the recovery phrase from the last line
-        _advise_on_file(has_k3s_block=pod_network_for(nodes or 1) is not None)
-
-
-def _advise_on_file(*, has_k3s_block: bool) -> None:
-    setting = "install: {channel: stable}"
-    addition = f"to its block k3s: {setting}" if has_k3s_block else f"the line: k3s: {{{setting}}}"
-    click.echo(f"This file installs no k3s. To download it on machines that have none, add {addition}", err=True)
-    click.echo(_NEXT_STEPS, err=True)
+        click.echo(_NEXT_STEPS, err=True)
 
 
 def new_cloud_config(nodes: int, avoid: Iterable[IPv4Network] = ()) -> str:

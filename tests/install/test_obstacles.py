@@ -45,6 +45,11 @@ def test_k3s_is_reported_only_if_it_cannot_start(tmp_path: Path, more: str, expe
     assert "check-failed" not in found
 
 
+def test_a_file_without_a_source_of_k3s_has_no_obstacle(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delenv("KAIROS_PUBLIC_K3S")  # the checks download nothing
+    assert "k3s-missing" not in codes(P2P, tmp_path)
+
+
 @pytest.mark.parametrize(
     ("verdict", "code", "is_shown"),
     [

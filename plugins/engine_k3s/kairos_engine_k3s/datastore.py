@@ -23,6 +23,7 @@ from kairos_engine_k3s.arguments import parse_arguments
 from kairos_engine_k3s.binary import MISSING, find_program, program_version
 from kairos_engine_k3s.cluster_settings import files_of
 from kairos_engine_k3s.configuration import configured_keys, read_configuration
+from kairos_engine_k3s.download_servers import may_download
 from kairos_engine_k3s.installer import Installer
 from kairos_engine_k3s.isolated import IsolatedServer
 from kairos_engine_k3s.launch import ARGUMENTS, HOME, ISOLATED_LOG, MEMORY, Launch, launch_on
@@ -126,7 +127,7 @@ class K3sDatastore(Datastore):
         install = self._parts.settings.install
         installed = await program_version(program) if program else None
         check_restorable(snapshot, "k3s", self._parts.installer.version_to_run(installed))
-        if program is None and install.source is None and not install.is_download:
+        if program is None and install.source is None and not may_download(install):
             raise EngineError(MISSING)
         for directory in self._places(launch):
             check_restore_space(directory, _COPIES * size)

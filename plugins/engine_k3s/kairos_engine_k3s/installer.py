@@ -26,6 +26,7 @@ from kairos_engine_k3s.binary import (
     remove_partial_downloads,
     unpack_program,
 )
+from kairos_engine_k3s.download_servers import may_download, mirrors_of
 from kairos_engine_k3s.effects import version_change
 from kairos_engine_k3s.launch import DATA_DIRECTORY, HOME, IMPORTS, LAST_IMPORT, NEVER_READY, VERSION_SETTING
 from kairos_engine_k3s.release import (
@@ -130,6 +131,16 @@ class Installer:
         traces = (self._disk.path(f"{DATA_DIRECTORY}/{name}") for name in ("server/db", "agent/kubelet.kubeconfig"))
         return bool(self._disk.state().service) or any(map(os.path.exists, traces))
 
+    def has_source(self) -> bool:
+        """Return True if a missing k3s can be installed. Blocks. Raises EngineError.
+
+        The default channel does not count where k3s has run, because its release would upgrade the data unasked.
+        """
+        install = self._install
+        if install.source is not None or install.asks_for_download:
+            return True
+        return may_download(install) and bool(self._cluster_version() or not self.has_run())
+
     async def provide_program(self) -> str:
         """Install or replace k3s if needed, and return its path. Raises EngineError.
 
@@ -178,13 +189,13 @@ class Installer:
             )
         if found is not None and (not install.version or await self._is_wanted(found)):
             return found
-        if found is None and install.source is None and not install.is_download:
+        if found is None and not await asyncio.to_thread(self.has_source):
             raise EngineError(MISSING)
         _refuse_old(self._pinned_version(), "which k3s.install.version names")
         source = await asyncio.to_thread(program_in, install.source, self._assets)
         if source is not None:
             return await self._copied(source)
-        if install.is_download:
+        if may_download(install):
             return await self._downloaded()
         names = "k3s" if self._assets.program == "k3s" else f"{self._assets.program} or k3s"
         raise EngineError(
@@ -252,7 +263,7 @@ class Installer:
     async def _downloaded(self) -> str:
         version = self._pinned_version() or self._cluster_version() or await in_thread(self._channel_version)
         _refuse_old(version, "which the masters or the channel have")
-        url = asset_url(self._install.url or RELEASES, version, self._assets.program)
+        url = self._url_of(version, self._assets.program)
         draft = self._disk.path(PROGRAM).with_name(f".k3s.{version}.part")
         with self._with_backoff(url):
             _log.info("installing k3s %s from %s", version, url)
@@ -262,6 +273,10 @@ class Installer:
             finally:
                 self.progress = None
             return await self._put(draft, version, url)
+
+    def _url_of(self, version: str, name: str) -> str:
+        mirror, _ = mirrors_of(self._install)
+        return asset_url(mirror or RELEASES, version, name)
 
     def _cluster_version(self) -> str:
         """Return the masters' version if it names a release. The channel may have moved on, past the masters."""
@@ -273,7 +288,8 @@ class Installer:
         from kairos_engine_k3s.download import Downloader  # noqa: PLC0415 - a node may never run Kubernetes
 
         channel = self._install.channel or STABLE
-        url = channel_url(self._install.channel_url or CHANNELS, channel)
+        _, mirror = mirrors_of(self._install)
+        url = channel_url(mirror or CHANNELS, channel)
         advice = f"Check k3s.install.channel ({channel}) and k3s.install.channel_url, or set k3s.install.version."
         return Downloader(stopped).channel(url, advice)
 
@@ -286,7 +302,7 @@ class Installer:
         )
         remove_partial_downloads(draft.parent, but=draft)
         downloader = Downloader(stopped, progress=progress)
-        sums = asset_url(self._install.url or RELEASES, version, self._assets.sums)
+        sums = self._url_of(version, self._assets.sums)
         digest = parse_sums(downloader.text(sums, advice)).get(self._assets.program)
         if digest is None:
             raise EngineError(f"{sums} has no checksum of {self._assets.program}, so it cannot be verified. {advice}")

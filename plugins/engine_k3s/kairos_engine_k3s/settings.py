@@ -34,7 +34,7 @@ class Install(Settings):
     )
     channel: Annotated[_Text, After(checked_channel)] = setting(
         default="",
-        description="the release channel to use if k3s is missing: stable, latest, or a minor version like v1.36",
+        description="the release channel to use if k3s is missing: stable (default), latest, or a minor version like v1.36",
     )
     url: Annotated[_Text, After(checked_mirror_url)] = setting(
         default="", description="https, http or file URL of a mirror of k3s' releases; default: GitHub"
@@ -46,13 +46,11 @@ class Install(Settings):
     def __post_init__(self) -> None:
         if self.version and self.channel:
             raise ValueError(f"version {self.version} and channel {self.channel} cannot both be set; set one of them")
-        if self.channel_url and not self.is_download:
-            raise ValueError("channel_url has no effect without channel; set channel too, for example stable")
 
     @property
-    def is_download(self) -> bool:
-        """Whether k3s may be downloaded: only if a version, a channel or a mirror is configured."""
-        return bool(self.version or self.channel or self.url)
+    def asks_for_download(self) -> bool:
+        """Whether a version, a channel or a mirror is set."""
+        return bool(self.version or self.channel or self.url or self.channel_url)
 
 
 class ServerSettings(ServiceSettings):

@@ -15,6 +15,7 @@ from kairos_core.interfaces.upgrade import MirrorScope
 from kairos_core.version import version_numbers
 from kairos_engine_k3s.airgap import further_images_in, images_in, is_intact, program_in
 from kairos_engine_k3s.binary import find_program, program_version
+from kairos_engine_k3s.download_servers import MIRROR_VARIABLES
 from kairos_engine_k3s.launch import IMPORTS, VERSION_SETTING
 from kairos_engine_k3s.packaged_manifests import remove_packaged_manifests
 from kairos_engine_k3s.release import (
@@ -53,7 +54,7 @@ class K3sUpgrader(BinaryUpgrader):
 
     engine = "k3s"
     url = RELEASES
-    mirror_variables = ("KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL")
+    mirror_variables = MIRROR_VARIABLES
     programs = ("k3s",)
     first_build = FIRST_BUILD
     cgroup_v1_fix = "add --kubelet-arg=fail-cgroupv1=false to k3s.args and k3s-agent.args"

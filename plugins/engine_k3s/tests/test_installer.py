@@ -22,6 +22,7 @@ from kairos_sdk.engine.release_directory import SUMMARY, Summary
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.service.child_process import ChildProcess
 from kairos_sdk.service.installed_files import Disk
+from kairos_testing.isolation import ISOLATED
 from kairos_testing.releases import Releases, served
 
 OLD, NEW = "v1.31.8+k3s1", "v1.32.4+k3s1"
@@ -83,6 +84,68 @@ async def test_the_release_channel_selects_the_k3s_version_to_download(
 ) -> None:
     installed = await made(disk, releases, **values).provide_program()
     assert Path(installed).read_bytes() == script(NEW)
+
+
+@pytest.fixture
+def public_servers(releases: Releases, monkeypatch: pytest.MonkeyPatch) -> Releases:
+    """Allow the default download, and let the local server stand in for GitHub and update.k3s.io."""
+    monkeypatch.setattr("kairos_engine_k3s.installer.RELEASES", releases.url)
+    monkeypatch.setattr("kairos_engine_k3s.installer.CHANNELS", f"{releases.url}/channels")
+    monkeypatch.delenv("KAIROS_PUBLIC_K3S")
+    return releases
+
+
+@pytest.mark.parametrize(("of_masters", "expected"), [("", NEW), (OLD, OLD)])
+async def test_by_default_k3s_is_the_clusters_or_the_stable_one(disk, public_servers, of_masters, expected) -> None:
+    installer = made(disk)
+    installer.upgrader.cluster_version = of_masters
+    assert Path(await installer.provide_program()).read_bytes() == script(expected)
+
+
+async def test_by_default_an_installed_k3s_stays(disk: Disk, public_servers: Releases) -> None:
+    program = there(disk, OLD)
+    assert await made(disk).provide_program() == str(program)
+    assert (program.read_bytes(), public_servers.asked) == (script(OLD), [])
+
+
+async def test_the_default_channel_does_not_replace_a_lost_k3s_that_has_data(disk, public_servers) -> None:
+    disk.path(f"{DATA_DIRECTORY}/server/db").mkdir(parents=True)
+    with pytest.raises(EngineError, match="k3s is not installed"):
+        await made(disk).provide_program()
+    assert public_servers.asked == []
+    assert Path(await made(disk, version=OLD).provide_program()).read_bytes() == script(OLD)
+
+
+async def test_a_source_alone_downloads_nothing(disk: Disk, public_servers: Releases, tmp_path: Path) -> None:
+    with pytest.raises(EngineError, match="holds no k3s binary"):
+        await made(disk, source=tmp_path).provide_program()
+    assert public_servers.asked == []
+
+
+@pytest.mark.parametrize("mirror", ["", "KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL"])
+async def test_the_agent_of_a_test_asks_no_public_server(disk, public_servers, monkeypatch, mirror: str) -> None:
+    monkeypatch.setenv("KAIROS_PUBLIC_K3S", ISOLATED["KAIROS_PUBLIC_K3S"])
+    if mirror:
+        monkeypatch.setenv(mirror, public_servers.url)
+    installer = made(disk)
+    installer.upgrader.cluster_version = OLD
+    with pytest.raises(EngineError, match="k3s is not installed"):
+        await installer.provide_program()
+    assert public_servers.asked == []
+
+
+@pytest.mark.parametrize("values", [{}, {"url": "file:///absent", "channel_url": "file:///absent"}])
+async def test_the_environment_names_the_mirrors(disk: Disk, releases: Releases, monkeypatch, values) -> None:
+    monkeypatch.setenv("KAIROS_K3S_URL", releases.url)
+    monkeypatch.setenv("KAIROS_K3S_CHANNEL_URL", f"{releases.url}/channels")
+    assert Path(await made(disk, **values).provide_program()).read_bytes() == script(NEW)
+
+
+async def test_a_mirror_with_a_login_in_the_environment_is_refused_unquoted(disk, releases, monkeypatch) -> None:
+    monkeypatch.setenv("KAIROS_K3S_URL", releases.url.replace("://", "://me:hush@"))
+    with pytest.raises(EngineError, match="cannot use the mirror in KAIROS_K3S_URL") as caught:
+        await made(disk, releases, version=NEW).provide_program()
+    assert "hush" not in str(caught.value)
 
 
 @pytest.mark.parametrize(("of_masters", "expected"), [(OLD, OLD), ("../../other", NEW)])

@@ -124,7 +124,6 @@ def test_a_mirror_url_with_credentials_is_refused_without_showing_them() -> None
     ("values", "message"),
     [
         ({"version": "v1.31.4+k3s1", "channel": "stable"}, "cannot both be set; set one"),
-        ({"channel_url": "https://mirror.example"}, "set channel too"),
         ({"version": "latest"}, "is not a valid k3s version"),
         ({"url": "ftp://mirror.example"}, "expected an https, http or file URL"),
     ],
@@ -132,13 +131,6 @@ def test_a_mirror_url_with_credentials_is_refused_without_showing_them() -> None
 def test_settings_that_contradict_each_other_are_refused(values: dict[str, Any], message: str) -> None:
     with pytest.raises(ValidationError, match=message):
         Install.checked(values)
-
-
-def test_nothing_is_downloaded_without_a_version_channel_or_mirror() -> None:
-    assert not Install.checked({}).is_download
-    assert not Install.checked({"source": "/mnt/usb", "version": "", "channel": None}).is_download
-    for values in ({"version": "v1.31.4+k3s1"}, {"channel": "v1.31"}, {"url": "https://mirror.example"}):
-        assert Install.checked(values).is_download
 
 
 @pytest.mark.parametrize("version", ["1.31.4+k3s1", "v1.31.4", "1.31.4", "v1.31.4-k3s1", "V1.31.4%2Bk3s1"])

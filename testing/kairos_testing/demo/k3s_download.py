@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
 
 from kairos_engine_k3s.binary import PROGRAM
@@ -13,10 +12,6 @@ from kairos_engine_k3s.settings import Install
 from kairos_sdk.service.definition import Home
 from kairos_sdk.service.installed_files import Disk
 from kairos_testing.kubernetes.cache import Progress, cached
-from kairos_testing.lab import LabError
-
-MIRRORS = ("KAIROS_K3S_URL", "KAIROS_K3S_CHANNEL_URL")
-"""The environment variables for `k3s.install.url` and `k3s.install.channel_url`."""
 
 
 def fetch_k3s(progress: Progress) -> Path:
@@ -25,12 +20,7 @@ def fetch_k3s(progress: Progress) -> Path:
 
 
 async def _download(root: Path, progress: Progress) -> None:
-    url, channel_url = (os.environ.get(name, "") for name in MIRRORS)
-    try:
-        install = Install(channel="stable", url=url, channel_url=channel_url)
-    except ValueError:
-        raise LabError(f"{' and '.join(MIRRORS)} must be http, https or file URLs without credentials") from None
-    installer = Installer(install, Disk(Home(state="/state", settings="/settings"), root))
+    installer = Installer(Install(channel="stable"), Disk(Home(state="/state", settings="/settings"), root))
     download = asyncio.create_task(installer.provide_program())
     progress(0, 0)
     while not (await asyncio.wait([download], timeout=0.1))[0]:
