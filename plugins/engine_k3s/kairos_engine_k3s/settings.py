@@ -34,7 +34,7 @@ class Install(Settings):
     )
     channel: Annotated[_Text, After(checked_channel)] = setting(
         default="",
-        description="the release channel to use if k3s is missing: stable (default), latest, or a minor version like v1.36",
+        description="the release channel if k3s is missing: stable (default), latest, or a minor version like v1.36",
     )
     url: Annotated[_Text, After(checked_mirror_url)] = setting(
         default="", description="https, http or file URL of a mirror of k3s' releases; default: GitHub"
