@@ -52,6 +52,11 @@ def is_certain(obstacle: Finding) -> bool:
     return obstacle.verdict is Severity.WRONG and obstacle.code not in _UNCERTAIN
 
 
+def is_harmful(obstacle: Finding) -> bool:
+    """Return True if the start of Kubernetes would break another program of the machine."""
+    return obstacle.verdict is Severity.WRONG and obstacle.code == "web-ports-in-use"
+
+
 def obstacles_among(findings: Iterable[Finding]) -> Iterator[Finding]:
     """Yield the problems that can keep a cluster from forming, and the notes that predict a failure."""
     for each in findings:

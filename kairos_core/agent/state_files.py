@@ -41,6 +41,7 @@ _FILES = (
     "lan-address",
     "leased-address",
     "failed-plugins",
+    "firewall-commands",
     "left",
     PURGING,
     "lock",

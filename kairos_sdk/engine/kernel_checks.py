@@ -44,7 +44,10 @@ def _cgroups(root: Path) -> Finding:
     missing = [name for name in CONTROLLERS if name not in _controllers(root)]
     if missing:
         message = f"the kernel has no cgroup controller {', '.join(missing)}, which the kubelet needs"
-        remedy = "add cgroup_memory=1 cgroup_enable=memory to the kernel's command line, and reboot"
+        remedy = (
+            "remove cgroup_disable=memory from the kernel's command line, or add cgroup_enable=memory at its end, and "
+            "reboot. On a Raspberry Pi, check that /boot/firmware is mounted"
+        )
         return Finding("cgroups", Severity.WRONG, message, remedy, code="cgroup-controller-missing")
     return Finding("cgroups", Severity.OK, f"{', '.join(CONTROLLERS)} are available")
 

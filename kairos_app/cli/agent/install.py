@@ -9,6 +9,7 @@ from pathlib import Path
 
 import click
 
+from kairos_app.cli.agent.repairs import Repairs, reboot
 from kairos_app.cli.agent.run_node import Listening
 from kairos_app.cli.agent.start import DEFAULT_RUN
 from kairos_app.cli.examples import examples
@@ -24,14 +25,15 @@ from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.health.summary import as_warning
 from kairos_app.install.agent_config import agent_config, has_run
 from kairos_app.install.definition import AgentService, RelayService
+from kairos_app.install.directory_checks import examine_directories
 from kairos_app.install.executable import foreign_owner, program_in, running_program
 from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
-from kairos_app.install.obstacles import find_obstacles, is_certain
+from kairos_app.install.obstacles import find_obstacles, is_certain, is_harmful
 from kairos_app.install.started_files import were_edited
 from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.election.rounds import JOIN_ONLY
-from kairos_core.errors import ConfigError
+from kairos_core.errors import ConfigError, ServiceError
 from kairos_core.host.files import DEFAULT_DIRECTORIES, read_documents
 from kairos_core.model import Finding, Severity
 from kairos_core.registry.builtin_names import RELAY_COMMAND
@@ -67,8 +69,9 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
     """Install the agent as a service that starts at boot.
 
     Give every machine the file from `kairos init` as /etc/kairos/kairos.yaml, and run this command there. It refuses
-    an invalid configuration. If the doctor finds that this machine cannot join, it installs the service all the same,
-    and exits with status 1.
+    an invalid configuration, and a machine whose web server would lose its ports to k3s. On a terminal, it offers to
+    open the firewall, and to turn on a Raspberry Pi's memory cgroup with a reboot. If the doctor still finds that this
+    machine cannot join, it installs the service all the same, and exits with status 1.
 
     The service uses systemd or OpenRC, and runs this installation of Kairos. Running the command again changes
     nothing; with different options, or after an edit of the configuration, it restarts the agent.
@@ -91,19 +94,36 @@ def install(  # noqa: PLR0913, PLR0917 - one for each option
         api=api,
     )
     # An image will run on another machine, and without root the installation fails anyway.
-    obstacles = find_obstacles(documents, state) if _is_live(root) and is_root() else []
-    for found in obstacles:
-        _warn(as_warning(found))
+    repairs = _prepare_machine(documents, state, may_ask=now) if _is_live(root) and is_root() else Repairs((), state)
     if _is_live(root) and were_edited(DEFAULT_RUN, documents):
         Installation(init, is_live=True).require_restart()
-    outcome = _install(init, service, root, now=now)
-    obstacles += filter(is_certain, conflicts) if _is_live(root) else ()
+    outcome = _install(init, service, root, now=now and not repairs.needs_reboot)
+    obstacles = [*repairs.obstacles, *(filter(is_certain, conflicts) if _is_live(root) else ())]
     if obstacles:
         _suggest_fixes(init)
-        if any(map(is_certain, obstacles)):
-            sys.exit(1)
-    elif outcome.started:
+    elif outcome.started or repairs.needs_reboot:
         _suggest_next_steps(documents)
+    if repairs.needs_reboot:
+        reboot()
+    if any(map(is_certain, obstacles)):
+        sys.exit(1)
+
+
+def _prepare_machine(documents: Sequence[Document], state: Path, *, may_ask: bool) -> Repairs:
+    """Warn of the running machine's obstacles, and offer repairs. Raises ServiceError if the agent must not start."""
+    found = find_obstacles(documents, state)
+    if harmful := next(filter(is_harmful, found), None):
+        raise ServiceError(f"the agent was not installed, because {as_warning(harmful)}")
+    if not has_run(state):
+        found += examine_directories(summarize_config(documents).engine)
+    repairs = Repairs(found, state)
+    for each in repairs.obstacles:
+        _warn(as_warning(each))
+    if may_ask and sys.stdin.isatty():
+        if repairs.offer_firewall():
+            repairs.confirm_firewall(find_obstacles(documents, state))
+        repairs.offer_cgroup()
+    return repairs
 
 
 def _is_live(root: Path) -> bool:

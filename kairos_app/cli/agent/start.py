@@ -49,6 +49,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
     with watched(state):
         with permanent_objects():
             from kairos_app.install.deployed_files import repair_deployed_files
+            from kairos_app.install.firewall_repair import finish_opening
             from kairos_core.agent.state_files import prune_record
             from kairos_core.host.damaged_files import delete_old_ledgers
             from kairos_core.host.files import DEFAULT_DIRECTORIES
@@ -58,6 +59,7 @@ def start(paths: tuple[Path, ...], state: Path, run_dir: Path, api: str | None) 
             repair_deployed_files(places, state)
             plugins = load_plugins()
             config, digest = _in_child_process(lambda: _agent_config(paths, plugins, state))
+        finish_opening(state)
         prune_record(state)
         delete_old_ledgers(state / "ledger")
         listening = Listening(run_dir, api)

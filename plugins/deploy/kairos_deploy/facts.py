@@ -6,14 +6,15 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from ipaddress import IPv4Network
 
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_app.install.bundled_plugins import third_party_versions
+from kairos_app.install.directory_checks import noexec_problems, persistence_problems
+from kairos_app.install.machine_steps import StepResult
 from kairos_core import KairosError
 from kairos_deploy.config_file import ConfigFile
-from kairos_deploy.ssh import Report
 
 CONFIG = "/etc/kairos/kairos.yaml"
 
@@ -21,8 +22,6 @@ ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm64
 
 NEEDED_MB = {"/opt/kairos": 200, "/var/lib/kairos": 2000, "/usr/local/bin": 100, "/etc/kairos": 1}
 """Free space by directory: Kairos, packed and unpacked; Kubernetes and its own images; the k3s binary; files."""
-
-CGROUP_OFF = "its memory cgroup is off, and Kubernetes needs it."
 
 _WRITABLE_BINARIES = (
     "Kairos and Kubernetes install their programs there. To keep them in /opt instead, run there as root: mkdir -p "
@@ -35,41 +34,17 @@ _KAIROS_OS = (
     "kairos apply and kairos upgrade agent."
 )
 _ADOPT = (
-    "To take over that cluster with its data, name all its machines, and add --adopt. To delete it with all its local "
-    "volumes, run k3s-uninstall.sh or k3s-agent-uninstall.sh there."
+    "To take over that cluster with its data, give all its machines to `kairos deploy --adopt`. To delete it with all "
+    "its local volumes, run k3s-uninstall.sh or k3s-agent-uninstall.sh there."
 )
 _TOOLS = ("tar", "gzip", "sha256sum", "sed", "df")
 _ENGINE_PROGRAMS = {"kubeadm": ("kubeadm", "kubelet"), "k0s": ("k0s",)}
 _TOKEN = re.compile(r"^[^#\n]*network_token[\"']?\s*:(?!\s*(\"\"|'')\s*$)", re.MULTILINE)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class FileSystem:
-    """The file system that holds a directory."""
-
-    mount: str
-    free_kb: int
-
-
 @dataclass(frozen=True, slots=True)
-class Facts:
+class Facts(StepResult):
     """The state of a machine before the deployment. All values come from the machine, and are untrusted."""
-
-    report: Report = field(repr=False)
-
-    def all(self, key: str) -> list[str]:
-        return [value for name, value in self.report if name == key]
-
-    def get(self, key: str) -> str:
-        return next(iter(self.all(key)), "")
-
-    def has(self, feature: str) -> bool:
-        return feature in self.all("has")
-
-    def disk(self, directory: str) -> FileSystem | None:
-        # The columns of `df -P`: file system, size, used, available, capacity, mount point.
-        match = re.search(r" (\d{1,18}) +\S+% +(.+)", self.get(f"disk.{directory}"))
-        return FileSystem(mount=match[2], free_kb=int(match[1])) if match else None
 
     @property
     def arch(self) -> str:
@@ -121,14 +96,13 @@ def find_problems(  # noqa: PLR0913 - the options are keywords
     engine: str,
     config: ConfigFile | None,
     *,
-    is_pi: bool = False,
     is_changing: bool = True,
     adopts: bool = False,
     how_to_copy: str = "",
 ) -> Iterator[str]:
     """Yield the reasons why a machine cannot join, each with its fix. `config` is None for a new network.
 
-    The memory cgroup of a Raspberry Pi is left to `MemoryCgroups`. Without `is_changing`, the machine gets no files.
+    The doctor checks the rest, once it can run there. Without `is_changing`, the machine gets no files.
     With `adopts`, it may have a Kubernetes already. `how_to_copy` says how this computer gets its file CONFIG.
     """
     if facts.get("system") != "Linux" or not facts.arch:
@@ -155,13 +129,9 @@ def find_problems(  # noqa: PLR0913 - the options are keywords
         yield f"it already has a Kubernetes that Kairos did not set up ({path}). {advice}"
     if not facts.has("service"):
         yield from _system_problems(facts, engine, config)
-        yield from _cgroup_problems(facts, is_pi=is_pi)
         yield from disk_problems(facts)
-    if is_changing and (lost := facts.all("in-memory.kairos") + facts.all(f"in-memory.{engine}")):
-        yield (
-            f"it keeps {', '.join(lost)} in memory, so the node would not survive a reboot. Mount a disk there, or "
-            "turn off the overlay file system."
-        )
+    if is_changing:
+        yield from persistence_problems(facts, engine)
 
 
 def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
@@ -183,27 +153,10 @@ def disk_problems(facts: Facts, extra_mb: int = 0) -> Iterator[str]:
 def _system_problems(facts: Facts, engine: str, config: ConfigFile | None) -> Iterator[str]:
     if not facts.has("init"):
         yield "it runs neither systemd nor OpenRC. In a container, use kairos start as the entry point."
-    if not facts.has("tun") and (config is None or config.summary.vpn_subnet):
-        yield "it has no /dev/net/tun, which the VPN needs. Run there as root: modprobe tun"
-    programs = ("/opt/kairos", "/usr/local/bin", *(["/var/lib/rancher"] if engine == "k3s" else []))
-    for mount in dict.fromkeys(filter(None, (facts.get(f"noexec.{directory}") for directory in programs))):
-        yield (
-            f"{mount} is mounted noexec, and programs must run from there. Remove that option from /etc/fstab, and "
-            f"run there as root: mount -o remount,bind,exec {mount}"
-        )
+    yield from noexec_problems(facts, engine)
     missing = [name for name in _ENGINE_PROGRAMS.get(engine, ()) if not facts.get(f"program.{name}")]
     if missing and not (config and config.install_setting("source")):
         yield f"it lacks {' and '.join(missing)}, which the engine {engine} does not download. Install that first."
-
-
-def _cgroup_problems(facts: Facts, *, is_pi: bool) -> Iterator[str]:
-    if facts.has("unmounted-cgroups"):
-        yield "no cgroups are mounted. Run there as root: rc-update add cgroups boot && rc-service cgroups start"
-    elif not (facts.has("memory-cgroup") or is_pi):
-        yield (
-            f"{CGROUP_OFF} Remove cgroup_disable=memory from the kernel command line, or add cgroup_enable=memory at "
-            "its end, and reboot. On a Raspberry Pi, check that /boot/firmware is mounted."
-        )
 
 
 def _other_network(facts: Facts, config: ConfigFile | None, how_to_copy: str) -> str:

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import sys
 from contextlib import suppress
+from functools import partial
 
 import click
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import ask
+from kairos_app.install.boot_line import WORD
+from kairos_app.install.boot_partition import BootChange, BootFileError, no_effect, plan_change, write_change
 from kairos_core import KairosError
-from kairos_deploy.boot_line import WORD
-from kairos_deploy.boot_partition import BootChange, no_effect, plan_change
-from kairos_deploy.facts import CGROUP_OFF, Facts
+from kairos_deploy.facts import Facts
 from kairos_deploy.machine import MAX_LINE, STATUS_TIMEOUT, Machine, on_each
 from kairos_deploy.processes import DeployError, interruptible
 from kairos_deploy.ssh import PromptNeededError
+
+CGROUP_OFF = "its memory cgroup is off, and Kubernetes needs it."
 
 REBOOT_TIMEOUT = 600.0
 """Seconds for a reboot, at most. A Raspberry Pi needs about one minute, and more if it checks a slow SD card."""
@@ -39,12 +41,16 @@ class MemoryCgroups:
 
     async def plan(self, machine: Machine) -> None:
         """Add a machine to `pending` if it is such a machine. Raises DeployError if it is, but cannot be changed."""
-        facts = machine.facts
-        if facts.has("memory-cgroup") or facts.has("unmounted-cgroups") or machine.status.is_ready:
+        if machine.status.is_ready:
             return
-        change = await plan_change(machine)
+        try:
+            change = await plan_change(partial(machine.ssh.step, timeout=STATUS_TIMEOUT), machine.facts)
+        except BootFileError as error:
+            raise DeployError(f"{CGROUP_OFF} {error}") from None
         if change is None:
             return
+        if machine.is_local:
+            raise DeployError(f"{CGROUP_OFF} This command runs on that machine, and cannot reboot it. Please {change}.")
         if not (self._is_allowed or sys.stdin.isatty()):
             raise _not_allowed(change)
         self.pending[machine] = change
@@ -73,13 +79,10 @@ class MemoryCgroups:
 
     async def _write(self, machine: Machine) -> None:
         change = self.pending[machine]
-        if change.new == change.old:
-            return
-        digest = hashlib.sha256(change.old.encode()).hexdigest()
-        report = await machine.ssh.step("replace_boot_file", change.path, digest, change.new)
-        self.has_changed_machines = True
-        self._copies[machine] = Facts(report).get("copy")
-        machine.say(f"added {WORD} to {change.path}; the old file is {self._copies[machine]}")
+        if copy := await write_change(machine.ssh.step, change):
+            self.has_changed_machines = True
+            self._copies[machine] = copy
+            machine.say(f"added {WORD} to {change.path}; the old file is {copy}")
 
     async def _reboot(self, machine: Machine) -> None:
         machine.say("rebooting")

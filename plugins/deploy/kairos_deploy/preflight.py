@@ -15,6 +15,7 @@ import click
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import ask
+from kairos_app.install.firewall_repair import QUESTION, TEMPORARY, has_temporary_rules, is_closed_firewall
 from kairos_core import Address, Finding, KairosError, Severity
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG, Facts, find_problems
@@ -33,7 +34,6 @@ GOSSIP_PORT = 7373
 MAX_SEEDS = 5
 """Machines whose addresses a new file lists. One reachable seed is enough, and every agent dials all of them."""
 
-FIREWALL = "firewall"
 CGROUPS = "cgroups"
 
 OTHER_VPN_PORT = "mkdir -p /etc/kairos; echo 'p2p: {vpn: {port: 7377}}' >/etc/kairos/kairos_port.yaml"
@@ -63,7 +63,6 @@ async def check_machines(  # noqa: PLR0913 - the options are keywords
         if machine in errors:
             continue
         first = first_names.setdefault(machine.facts.get("boot") or machine.name, machine.name)
-        is_pi = machine in obstacles or machine in cgroups.pending
         is_changing = update or not is_installed(machine)
         how_to_copy = "" if config else _how_to_copy(machine)
         problems = list(
@@ -71,7 +70,6 @@ async def check_machines(  # noqa: PLR0913 - the options are keywords
                 machine.facts,
                 engine,
                 config,
-                is_pi=is_pi,
                 is_changing=is_changing,
                 adopts=adopts,
                 how_to_copy=how_to_copy,
@@ -214,11 +212,6 @@ async def describe_problems(machine: Machine) -> list[str]:
     return [_with_remedy(each) for each in await ask_doctor(machine, "examine_installed")]
 
 
-def _has_temporary_rules(problem: Finding) -> bool:
-    """Return True if a firewall is opened with rules that nothing saves."""
-    return any(each.partition(" ")[0].startswith(("nft", "iptables", "ip6tables")) for each in problem.commands)
-
-
 async def examine_machines(  # noqa: PLR0913 - the options are keywords
     machines: Sequence[Machine],
     staged: Collection[Machine],
@@ -250,15 +243,15 @@ async def examine_machines(  # noqa: PLR0913 - the options are keywords
         for each in problems[machine]:
             machine.say(f"opening the firewall: {each.remedy}")
             await machine.ssh.step("open_firewall", each.remedy)
-            if _has_temporary_rules(each):
-                machine.say("warning: these rules end with the next reboot. Add them to the firewall's own files")
+            if has_temporary_rules(each):
+                machine.say(f"warning: {TEMPORARY}")
         await examine(machine)
 
     def unfit() -> dict[Machine, list[Finding]]:
         return {machine: problems[machine] for machine in machines if problems.get(machine)}
 
     def is_hopeless() -> bool:
-        return any(each.check != FIREWALL for found in problems.values() for each in found)
+        return not all(is_closed_firewall(each) for found in problems.values() for each in found)
 
     def may_change() -> bool:
         """Return True if the only problems are firewalls that may be opened. The user is asked once."""
@@ -283,7 +276,7 @@ async def examine_machines(  # noqa: PLR0913 - the options are keywords
 
 
 def _describe(problem: Finding) -> str:
-    if problem.check == FIREWALL:
+    if is_closed_firewall(problem):
         return f"{problem.message}. Repeat this command with --open-firewall, or run there as root: {problem.remedy}"
     if problem.check == "VPN port":  # the machines need not have the same port
         return f"{problem.message}. To give this machine another port, run there as root: {OTHER_VPN_PORT}"
@@ -303,4 +296,4 @@ def _confirm_opening(blocked: Mapping[Machine, Sequence[Finding]]) -> bool:
         for each in found:
             click.echo(printable(f"{machine.name}: {each.message}. To open it: {each.remedy}"[:MAX_LINE]), err=True)
     with interruptible():
-        return ask("Open the firewall with these commands?")
+        return ask(QUESTION)

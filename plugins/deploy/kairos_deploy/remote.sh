@@ -1,22 +1,13 @@
-# The steps that `kairos deploy` runs as root on a machine. It appends a call to this text, and pipes it to `sh -s`.
+# The steps that `kairos deploy` runs as root on a machine. This text follows kairos_app/install/machine.sh.
 # The machine has only a POSIX shell and the programs that `inspect` looks for.
 # shellcheck shell=sh
-set -eu
-umask 022
-export LC_ALL=C PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 ROOT=/opt/kairos
 STAGE=$ROOT/.deploy # everything is copied here first, and installed only when all machines have it
 LOCK=/run/kairos-deploy.lock
 
-say() { printf 'kairos:%s=%s\n' "$1" "$2"; }
 has() { command -v "$1" >/dev/null 2>&1; }
 has_service() { [ -e /etc/systemd/system/kairos.service ] || [ -e /etc/init.d/kairos ]; }
-
-fail() {
-    echo "$*" >&2
-    exit 1
-}
 
 # delete_trees PATH...: fails if something is mounted in one. `rm --one-file-system` would enter a bind mount.
 delete_trees() {
@@ -80,25 +71,17 @@ inspect() {
     say machine "$(uname -m)"
     say hostname "$(uname -n)"
     say boot "$(cat /proc/sys/kernel/random/boot_id 2>/dev/null)"
-    say command-line "$(cat /proc/cmdline 2>/dev/null)"
     if [ -e /etc/NIXOS ] || grep -qsx 'ID="*nixos"*' /etc/os-release; then say has nixos; fi
     if [ -e /etc/kairos-release ] || [ -d /system/oem ]; then say has kairos-os; fi
     for program in tar gzip sha256sum sed df k3s k0s kubeadm kubelet; do
         if has "$program"; then say "program.$program" "$(command -v "$program")"; fi
     done
     if [ -d /run/systemd/system ] || [ -d /run/openrc ]; then say has init; fi
-    if [ -c /dev/net/tun ]; then say has tun; fi
-    if has_memory_cgroup; then say has memory-cgroup; fi
-    if [ -d /run/openrc ] && [ -z "$(ls /sys/fs/cgroup 2>/dev/null)" ]; then say has unmounted-cgroups; fi
     if has k3s; then say_k3s_version k3s; fi
     while read -r _ network _ _ _ _ _ mask _; do say route "$network/$mask"; done </proc/net/route || true
     for directory in "$ROOT" /var/lib/kairos /etc/kairos /usr/local/bin; do inspect_disk "$directory"; done
-    for directory in "$ROOT" /var/lib/rancher /usr/local/bin; do inspect_mount "$directory"; done
-    if [ -d /run/systemd/system ]; then services=/etc/systemd/system; else services=/etc/init.d; fi
-    inspect_persistence kairos "$ROOT" /etc/kairos /var/lib/kairos /usr/local/bin "$services"
-    inspect_persistence k3s /etc/rancher /var/lib/rancher/k3s
-    inspect_persistence k0s /var/lib/k0s
-    inspect_persistence kubeadm /etc/kubernetes /var/lib/etcd /var/lib/kubelet
+    inspect_boot
+    inspect_directories
     inspect_networks
     inspect_kubernetes
     inspect_kairos
@@ -120,42 +103,6 @@ inspect_networks() {
     while read -r _ length _ _ _ _ _ _ _ interface; do
         if [ "$length" = 00 ] && [ "$interface" != lo ] && [ -n "$ipv6_address" ]; then say has ipv6; fi
     done </proc/net/ipv6_route || true
-}
-
-has_memory_cgroup() {
-    [ -d /sys/fs/cgroup/memory ] && return
-    case " $(cat /sys/fs/cgroup/cgroup.controllers 2>/dev/null) " in *" memory "*) ;; *) return 1 ;; esac
-}
-
-find_existing() {
-    existing=$1
-    while [ ! -d "$existing" ]; do existing=$(dirname "$existing"); done
-}
-
-# inspect_mount DIRECTORY: the last mount at or above a directory hides the earlier ones.
-inspect_mount() {
-    find_existing "$1"
-    real=$(cd -P "$existing" && pwd) found=''
-    while read -r _ point _ options _; do
-        case $real/ in "${point%/}"/*) found=",$options, $point" ;; esac
-    done </proc/mounts || true
-    case $found in *,noexec,*) say "noexec.$1" "${found#* }" ;; esac
-}
-
-inspect_disk() {
-    find_existing "$1"
-    if [ ! -w "$existing" ]; then say read-only "$existing"; fi
-    say "disk.$1" "$(df -Pk "$existing" | sed -n 2p)"
-}
-
-# inspect_persistence PROGRAM DIRECTORY...: those of a program's directories that a reboot erases.
-inspect_persistence() {
-    owner=$1 && shift
-    for directory in "$@"; do
-        case $(inspect_storage "$directory" 4 2>/dev/null || true) in
-        *medium=memory*) say "in-memory.$owner" "$directory" ;;
-        esac
-    done
 }
 
 inspect_kubernetes() {
@@ -191,11 +138,6 @@ inspect_kairos() {
             fi
         done
     done
-}
-
-# read_file FILE BYTES: in hexadecimal, so that line ends arrive unchanged.
-read_file() {
-    if [ -f "$1" ]; then say content "$(od -An -v -tx1 -N "$2" "$1" | tr -d ' \n')"; fi
 }
 
 status() { say status "$(installed_kairos status --json --api unix:///run/kairos/api.sock | tr -d '\n')"; }
@@ -234,8 +176,6 @@ examine_agent() { say findings "$(installed_kairos doctor --json --api unix:///r
 
 # -- Steps that leave nothing behind ---------------------------------------------------------------------------
 
-SYS=/sys
-PROC=/proc
 SYNCED_WRITES=50
 SYNC_TICKS=200 # hundredths of a second after which no further write starts
 
@@ -246,59 +186,6 @@ measure() {
     (inspect_storage "$1" 4) || true
     (time_writes "$1") || true
 }
-
-# inspect_storage DIRECTORY DEPTH: the media below a directory. Source: proc_pid_mountinfo(5).
-inspect_storage() {
-    if [ "$2" = 0 ]; then return; fi
-    find_existing "$1"
-    real=$(cd -P "$existing" && pwd) found='' longest=0
-    while read -r _ _ number _ point rest; do
-        case $real/ in "${point%/}"/*) ;; *) continue ;; esac
-        if [ ${#point} -ge "$longest" ]; then found="$number ${rest#* - }" longest=${#point}; fi
-    done <"$PROC/self/mountinfo"
-    read -r number kind source options <<END
-$found
-END
-    case $kind in
-    tmpfs | ramfs | rootfs) say medium memory ;;
-    overlay)
-        upper=${options#*upperdir=} && upper=${upper%%,*}
-        if [ -d "$upper" ]; then
-            inspect_storage "$upper" $(($2 - 1))
-        elif grep -Eqsw 'boot=overlay|systemd.volatile=overlay' "$PROC/cmdline"; then
-            say medium memory # the initramfs has mounted it, and its tmpfs is no longer visible
-        fi
-        ;;
-    zfs)
-        for device in $(zpool list -vHP "${source%%/*}" | grep -o '/dev/[^[:space:]]*'); do
-            inspect_device "$(device_of "$device")" "$2"
-        done
-        ;;
-    btrfs) # its device number belongs to no disk, and it may have several disks
-        for device in "$SYS"/fs/btrfs/*/devices/"$(basename "$(device_of "$source")")"; do
-            for member in "${device%/*}"/*; do inspect_device "$member" "$2"; done
-        done
-        ;;
-    *) inspect_device "$SYS/dev/block/$number" "$2" ;;
-    esac
-}
-
-device_of() { echo "$SYS/class/block/$(basename "$(readlink -f "$1" || echo "$1")")"; }
-
-# inspect_device DIRECTORY_IN_SYS DEPTH: follows partitions, LVM, LUKS, RAID and loop devices down to the disks.
-inspect_device() (
-    cd -P "$1" 2>/dev/null || exit 0
-    if [ -e partition ]; then cd ..; fi
-    for lower in slaves/*; do
-        if [ -d "$lower" ]; then inspect_device "$PWD/$lower" "$2"; fi
-    done
-    case ${PWD#"$SYS"} in
-    */mmcblk*) if grep -qsx MMC device/type; then say medium emmc; else say medium sd-card; fi ;;
-    */zram*) say medium memory ;;
-    */usb*) if grep -qsx 1 removable; then say medium usb-stick; fi ;; # an SSD in a USB case is not "removable"
-    */loop*) if [ -f loop/backing_file ]; then inspect_storage "$(cat loop/backing_file)" $(($2 - 1)); fi ;;
-    esac
-)
 
 # time_writes DIRECTORY: appends blocks as etcd does to its log, with and without a flush. The difference is the disk's
 # share. BusyBox's dd has neither oflag=dsync nor conv=fdatasync, and its date has no fractions of a second.
@@ -543,41 +430,6 @@ commit_restic() {
     verify "$1.new" "$2"
     sync "$1.new"
     mv "$1.new" "$1"
-}
-
-# open_firewall COMMANDS: those that the doctor on this machine has suggested.
-open_firewall() { sh -ec "$1" >/dev/null; }
-
-# replace_boot_file FILE SHA256 TEXT: keeps the old file under an unused name. FAT has no hard links, owners or journal.
-replace_boot_file() {
-    trap '' HUP PIPE # finish even if the connection breaks
-    file=$(readlink -f "$1")
-    if [ "$(sha256sum <"$file")" != "$2  -" ]; then fail "$1 has changed meanwhile. Run the command again."; fi
-    copy=$file.before-deploy
-    number=1
-    while [ -e "$copy" ] && [ "$(sha256sum <"$copy")" != "$2  -" ]; do
-        number=$((number + 1))
-        copy=$file.before-deploy.$number
-    done
-    draft=$file.kairos-new
-    trap 'rm -f "$draft"' EXIT
-    if [ ! -e "$copy" ]; then
-        cp "$file" "$draft"
-        sync "$draft"
-        mv "$draft" "$copy"
-    fi
-    cp "$file" "$draft" # for the mode
-    printf %s "$3" >"$draft" || fail "cannot write $draft. Is the partition full?"
-    sync "$draft"
-    mv "$draft" "$file"
-    sync
-    say copy "$copy"
-}
-
-reboot_machine() {
-    if [ -d /run/systemd/system ]; then set -- systemctl reboot; else set -- reboot; fi
-    # The shutdown may end the command with a signal, and then it prints nothing.
-    if ! answer=$("$@" 2>&1) && [ -n "$answer" ]; then say refusal "$(printf %s "$answer" | tr '\n' ' ')"; fi
 }
 
 # commit: installs what is staged. If that fails on a new machine, nothing stays behind.

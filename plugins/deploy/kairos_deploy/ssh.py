@@ -19,6 +19,7 @@ from ipaddress import ip_address
 from itertools import chain
 from pathlib import Path
 
+from kairos_app.install.machine_steps import MARK, Report, machine_functions, parse_report, script_for
 from kairos_core.host.lan_addresses import routed_versions
 from kairos_core.system import IS_WINDOWS
 from kairos_deploy.processes import MAX_OUTPUT, ConnectionLostError, DeployError, Output, run, started
@@ -31,13 +32,9 @@ LOGIN_TIMEOUT = 60.0
 STEP_TIMEOUT = 600.0
 """Seconds for one step of remote.sh. Unpacking Kairos onto a slow SD card takes a minute or two."""
 
-Report = list[tuple[str, str]]
-"""The keys and values that a step of remote.sh printed, in order. The values are untrusted."""
-
 _MAX_SOCKET_PATH = 86
 """Bytes. macOS allows 103, and ssh first binds a name that is 17 longer."""
 
-_MARK = "kairos:"
 # No part starts with a hyphen or has a shell's special characters: ssh puts both parts into a ProxyCommand.
 _DESTINATION = re.compile(r"(ssh://)?(\w[\w.+@-]*@)?[\w:\[][\w.:%+\[\]-]*", re.ASCII)
 _DROPPED_AT_ONCE = re.compile(r"Not allowed at this time|kex_exchange_identification|Connection (reset|closed) by ")
@@ -49,7 +46,7 @@ _SHARED = ("BatchMode=yes", "ControlMaster=no")
 _NO_PASSWORDS = ("PasswordAuthentication=no", "KbdInteractiveAuthentication=no")
 # The session ends with our standard input, so the connection cannot outlive this process.
 _HOLD = "exec cat >/dev/null"
-_GREET = f"echo; echo {_MARK}`id -u` $SSH_CONNECTION"
+_GREET = f"echo; echo {MARK}`id -u` $SSH_CONNECTION"
 _TRY_SUDO = "sh -c 'echo; sudo -n true 2>&1'"
 
 
@@ -59,6 +56,11 @@ class PromptNeededError(DeployError):
 
 class SudoPasswordError(DeployError):
     """sudo has refused, and a password, or another one, may help."""
+
+
+def remote_functions() -> str:
+    """Return the text of all steps: those that `kairos install` has too, and remote.sh."""
+    return f"{machine_functions()}\n{files(__package__).joinpath('remote.sh').read_text('utf-8')}"
 
 
 def checked_destination(text: str) -> str:
@@ -115,9 +117,9 @@ class Connection:
         try:
             async with asyncio.timeout(None if may_prompt else LOGIN_TIMEOUT):
                 async for line in master.stdout:
-                    if line.startswith(_MARK.encode()):
+                    if line.startswith(MARK.encode()):
                         uid, *connection = line.decode(errors="replace").split()
-                        self._uid = int(uid.removeprefix(_MARK))
+                        self._uid = int(uid.removeprefix(MARK))
                         self._sudo = self._sudo or ("sudo -n " if self._uid else "")
                         self.server_address = "".join(connection[2:3])
                         if not self._socket:
@@ -183,15 +185,10 @@ class Connection:
 
     async def step(self, *call: str, timeout: float | None = STEP_TIMEOUT) -> Report:
         """Call a function of remote.sh as root. Raises DeployError."""
-        # The braces keep the shell from running a call that a broken connection has cut short. The echo ends
-        # the line that a shell's start-up file may have begun.
-        functions = files(__package__).joinpath("remote.sh").read_text("utf-8")
-        script = f"{functions}\n{{ echo; {shlex.join(call)}; }} </dev/null\n"
-        output = await self._as_root("sh -s", script.encode(), timeout)
+        output = await self._as_root("sh -s", script_for(remote_functions(), call), timeout)
         if output.code:
             raise DeployError(output.reason)
-        lines = (line.removeprefix(_MARK) for line in output.stdout.split("\n") if line.startswith(_MARK))
-        return [line.partition("=")[::2] for line in lines]
+        return parse_report(output.stdout)
 
     async def upload(self, source: Path | bytes, target: str) -> None:
         """Write a file that only root can read. Raises DeployError."""

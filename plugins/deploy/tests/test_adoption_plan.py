@@ -99,8 +99,8 @@ def test_the_plan_names_each_machine_with_its_files_and_has_only_the_warnings_th
 def problems_of(*has, adopts):
     tools = (f"program.{tool}" for tool in ("tar", "gzip", "sha256sum", "sed", "df"))
     facts = [("system", "Linux"), ("machine", "x86_64"), ("kubernetes", "/var/lib/rancher/k3s")]
-    facts += [*((tool, "/bin/tool") for tool in tools), *(("has", each) for each in (*has, "init", "tun"))]
-    return list(find_problems(Facts([*facts, ("has", "memory-cgroup")]), "k3s", None, adopts=adopts))
+    facts += [*((tool, "/bin/tool") for tool in tools), *(("has", each) for each in (*has, "init"))]
+    return list(find_problems(Facts(facts), "k3s", None, adopts=adopts))
 
 
 @pytest.mark.parametrize(("system", "named"), [("nixos", "NixOS"), ("kairos-os", "Kairos OS")])

@@ -24,7 +24,7 @@ from kairos_testing.agents import Network
 CONFIG = ConfigFile.parse(Path("kairos.yaml"), Network.new(3).cloud_config())
 OWN_STATE = ("election", f"{CONFIG.summary.network[:8]}-kairos.json")
 FIT = [
-    *(("system", "Linux"), ("machine", "aarch64"), ("has", "init"), ("has", "tun"), ("has", "memory-cgroup")),
+    *(("system", "Linux"), ("machine", "aarch64"), ("has", "init")),
     *((f"program.{tool}", f"/bin/{tool}") for tool in ("tar", "gzip", "sha256sum", "sed", "df")),
 ]
 
@@ -51,20 +51,17 @@ def test_a_host_that_ssh_could_misread_is_rejected_before_anything_runs(host: st
     ("more", "without", "message"),
     [
         ([], ("has", "init"), "neither systemd nor OpenRC"),
-        ([], ("has", "tun"), "modprobe tun"),
-        ([], ("has", "memory-cgroup"), "cgroup_enable=memory"),
         ([], ("program.tar", "/bin/tar"), "it lacks tar"),
         ([("read-only", "/opt")] * 2, None, "/opt is read-only"),
         ([("read-only", "/usr/local/bin")], None, "mount --bind /opt/local-bin /usr/local/bin"),
         ([("noexec./opt/kairos", "/"), ("noexec./var/lib/rancher", "/")], None, "/ is mounted noexec"),
-        ([("has", "unmounted-cgroups")], ("has", "memory-cgroup"), "rc-service cgroups start"),
         ([("has", "left"), ("has", "revoked")], None, "it was revoked"),
         ([("election", "00000000-kairos.json")], None, "state of another network"),
         (file(CONFIG.text + "  network_id: other"), None, "token of another network"),
         (file("p2p:\n  network_token: x"), None, "its configuration is invalid"),
         ([(f"disk.{path}", "/dev/a 9999999 1 716800 9% /") for path in NEEDED_MB], None, "/ has 700 MB free"),
     ],
-    ids=range(13),
+    ids=range(10),
 )
 def test_each_unmet_requirement_of_a_machine_is_reported_as_one_problem(
     more: list, without: tuple | None, message: str

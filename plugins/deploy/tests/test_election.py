@@ -11,8 +11,9 @@ from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.masters import Masters
 from kairos_deploy.processes import DeployError
 from kairos_deploy.role_file import ANY_ROLE, ROLE_FILE, ROLE_PATH, WORKER_UNTIL_ELECTION
-from kairos_deploy.ssh import Connection, Report
+from kairos_deploy.ssh import Connection
 
+from kairos_app.install.machine_steps import Report
 from kairos_testing.agents import Network
 
 TOKEN = Network.new(3).token

@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-from importlib.resources import files
 from types import SimpleNamespace
 
 import pytest
@@ -10,6 +9,7 @@ from kairos_deploy.facts import Facts
 from kairos_deploy.hand_back import check_all_are_named, plan_agent_token
 from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.processes import DeployError
+from kairos_deploy.ssh import remote_functions
 
 ELECTION = ("election", "0a1b2c3d-default.json")
 STOPPED = [("has", "kairos"), ELECTION]
@@ -68,7 +68,7 @@ def test_the_nodes_are_counted_with_the_programs_in_the_data_directory(tmp_path)
     k3s = tmp_path / "k3s"
     k3s.write_text('#!/bin/sh\n[ "$K3S_DATA_DIR" = "/my ssd" ] && echo node/a && echo node/b\n')
     k3s.chmod(0o755)
-    script = files("kairos_deploy").joinpath("remote.sh").read_text()
+    script = remote_functions()
     script += f"\nPATH={tmp_path}:$PATH; count_nodes '/my ssd'\n"
     output = subprocess.run(["sh", "-s"], input=script, capture_output=True, text=True, check=True).stdout
     assert output.split() == ["kairos:nodes=2"]

@@ -6,12 +6,12 @@ import asyncio
 import os
 import shlex
 import subprocess
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
 from kairos_deploy.facts import Facts
 from kairos_deploy.hardware import UNKNOWN_DISK, find_obstacle, sync_time
+from kairos_deploy.ssh import remote_functions
 
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 
@@ -27,7 +27,7 @@ NVME = "pci0000:00/0000:01:00.0/nvme/nvme0/nvme0n1"
 
 
 def step(call: str, before: str = "", shell: tuple[str, ...] = ("sh",)) -> Facts:
-    script = f"{files('kairos_deploy').joinpath('remote.sh').read_text()}\n{before}\n{call}"
+    script = f"{remote_functions()}\n{before}\n{call}"
     output = subprocess.run([*shell, "-s"], input=script, text=True, capture_output=True, check=True).stdout
     return Facts([line.removeprefix("kairos:").partition("=")[::2] for line in output.splitlines()])
 

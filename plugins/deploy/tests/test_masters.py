@@ -18,9 +18,10 @@ from kairos_deploy.masters import Masters
 from kairos_deploy.own_settings import OwnSettings
 from kairos_deploy.processes import DeployError
 from kairos_deploy.role_file import ROLE_FILE
-from kairos_deploy.ssh import Connection, Report
+from kairos_deploy.ssh import Connection
 
 from kairos_app.cli import kairos
+from kairos_app.install.machine_steps import Report
 from kairos_testing.agents import Network
 
 TOKEN = Network.new(3).token

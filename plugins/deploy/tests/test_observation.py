@@ -4,7 +4,6 @@ import json
 import os
 import subprocess
 import time
-from importlib.resources import files
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +12,7 @@ from kairos_deploy.first_pods import SELECTOR
 from kairos_deploy.machine import AgentStatus, Machine
 from kairos_deploy.observation import Observation
 from kairos_deploy.processes import DeployError
+from kairos_deploy.ssh import remote_functions
 
 from kairos_testing.k3s.api import Api
 from tests.kubernetes.fake_cluster import READY, fake_cluster
@@ -212,7 +212,7 @@ async def test_an_image_that_is_missing_after_the_import_fails_the_deployment(sc
 @pytest.mark.parametrize("name", ["agent/images/shop.tar", "usb/k3s-airgap-images-arm64.tar.zst"])
 def test_a_machine_reports_an_import_while_the_archive_is_open(tmp_path, name):
     # Only this process counts, because a k3s of another test may be importing its images.
-    script = files("kairos_deploy").joinpath("remote.sh").read_text().replace("/proc/[0-9]*/", f"/proc/{os.getpid()}/")
+    script = remote_functions().replace("/proc/[0-9]*/", f"/proc/{os.getpid()}/")
 
     def ask():
         return subprocess.check_output(["sh", "-s"], input=f"{script}\nimage_import", text=True)

@@ -3,9 +3,9 @@
 import os
 import shlex
 import subprocess
-from importlib.resources import files
 
 from kairos_deploy.machine import Machine
+from kairos_deploy.ssh import remote_functions
 
 from kairos_app.doctor.config_summary import summarize_config
 from kairos_testing.agents import Network
@@ -22,7 +22,7 @@ class ProxiedLogin:
         self._environment = os.environ | {"https_proxy": proxy}
 
     async def step(self, *call):
-        functions = files("kairos_deploy").joinpath("remote.sh").read_text()
+        functions = remote_functions()
         kairos = f'staged_kairos() {{ [ "${{https_proxy-}}" = {shlex.quote(URL)} ]; }}'
         script = "\n".join((functions, kairos, shlex.join(call)))
         output = subprocess.check_output(["sh", "-s"], input=script, env=self._environment, text=True)

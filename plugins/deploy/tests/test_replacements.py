@@ -5,7 +5,6 @@ import os
 import subprocess
 import tarfile
 import time
-from importlib.resources import files
 
 import pytest
 from kairos_deploy.archives import sha256_of
@@ -19,7 +18,7 @@ from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.machine import Machine
 from kairos_deploy.processes import DeployError
 from kairos_deploy.replacements import confirm_replacements, describe_changes
-from kairos_deploy.ssh import Connection
+from kairos_deploy.ssh import Connection, remote_functions
 
 from kairos_sdk.host.releases import Release
 from kairos_testing.agents import Network
@@ -176,7 +175,7 @@ def test_a_machine_reports_the_versions_of_third_party_plugins_only(tmp_path):
         info = tmp_path / f"current/lib/python3/{name}.dist-info"
         info.mkdir(parents=True)
         (info / "entry_points.txt").write_text(f"[{group}]\n")
-    script = files("kairos_deploy").joinpath("remote.sh").read_text() + f"\nROOT={tmp_path}; inspect_kairos\n"
+    script = remote_functions() + f"\nROOT={tmp_path}; inspect_kairos\n"
     output = subprocess.run(["sh", "-s"], input=script, capture_output=True, text=True, check=True).stdout
     facts = Facts([line.removeprefix("kairos:").partition("=")[::2] for line in output.splitlines()])
     assert facts.plugin_versions == {"greeter": "2.0", "acme-dns": "1.1"}

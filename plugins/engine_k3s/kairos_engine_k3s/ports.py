@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from pathlib import Path
 
-from kairos_core import Finding, Inbound
+from kairos_core import Finding, Inbound, Severity
 from kairos_engine_k3s.arguments import component_value
 from kairos_engine_k3s.dual_stack import is_network
 from kairos_engine_k3s.flag_mistakes import RANGES
@@ -16,12 +17,34 @@ from kairos_sdk.service.arguments import argument_value
 _TUNNELS = {"vxlan": "8472/udp", "wireguard-native": "51820-51821/udp"}
 _WITHOUT_TUNNEL = ("host-gw", "none", "tailscale")
 _OURS = frozenset(("k3s",))
+_BALANCER_LABEL = "svccontroller.k3s.cattle.io/enablelb"
 
 
 def examine_launches(root: Path, launches: Iterable[Launch]) -> Finding:
     """Check whether another program already uses a port that k3s needs in any of the given configurations."""
     ports = dict.fromkeys(port for launch in launches for port in ports_of(launch))
     return check_ports("Kubernetes ports", tuple(ports), _OURS, root)
+
+
+def examine_web_ports(root: Path, launches: Iterable[Launch]) -> Iterator[Finding]:
+    """Yield a finding if a program listens on a port whose traffic ServiceLB would redirect to Traefik.
+
+    ServiceLB's pods have host ports, so the program would keep its socket, and lose its visitors without an error.
+    """
+    if any(map(_serves_traefik, launches)):
+        remedy = "add --disable=servicelb to k3s.args on all machines"
+        ports = [Port("tcp", number, "k3s' ingress controller", remedy) for number in (80, 443)]
+        found = check_ports("web ports", ports, _OURS, root)
+        if found.verdict is not Severity.OK:
+            yield replace(found, code="web-ports-in-use", subject="")
+
+
+def _serves_traefik(launch: Launch) -> bool:
+    """Once any node has the label, ServiceLB runs only where it is true. Source: pkg/cloudprovider/servicelb.go."""
+    labels = (text.removeprefix("--node-label=").partition("=") for text in launch.effective)
+    is_excluded = any(name == _BALANCER_LABEL and value != "true" for name, _, value in labels)
+    disabled = {name.strip() for name in launch.of_cluster("disable").split(",")}
+    return launch.runs_node and not is_excluded and disabled.isdisjoint(("servicelb", "traefik"))
 
 
 def ports_of(launch: Launch) -> Iterator[Port]:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from kairos_engine_k3s import AgentSettings, K3sEngine, ServerSettings
 from kairos_engine_k3s.launch import HOME, launch_of
-from kairos_engine_k3s.ports import inbound_of, ports_of
+from kairos_engine_k3s.ports import examine_web_ports, inbound_of, ports_of
 from kairos_engine_k3s.preflight import examine
 
 from kairos_core import Attachment, Join, NodePlan, Role, SecretStr, Severity
@@ -148,3 +148,44 @@ def test_a_missing_k3s_is_an_error_unless_it_will_be_installed(
     [found, *others] = examine(Path("/"), program, installs=installs)
     assert (found.check, found.verdict) == ("k3s", verdict)
     assert {each.check for each in others} == {"cgroups", "kernel modules"}
+
+
+def listen_on(root: Path, port: int) -> None:
+    """Give a machine's /proc an nginx that listens on a port."""
+    (root / "proc/net").mkdir(parents=True)
+    (root / "proc/net/tcp").write_text(f"heading\n0: 00000000:{port:04X} 00000000:0000 0A 0:0 0:0 0 0 0 77\n")
+    (root / "proc/9/fd").mkdir(parents=True)
+    (root / "proc/9/fd/3").symlink_to("socket:[77]")
+    (root / "proc/9/stat").write_text("9 (nginx) S 1")
+
+
+@pytest.mark.parametrize("role", [Role.MASTER, Role.WORKER])
+@pytest.mark.parametrize(
+    ("port", "argument", "is_found"),
+    [
+        (80, "--disable=metrics-server", True),
+        (443, "--node-label=svccontroller.k3s.cattle.io/enablelb=true", True),
+        (8080, "--disable=metrics-server", False),
+        (80, "--disable=metrics-server,servicelb", False),
+        (80, "--disable traefik", False),
+        (80, "--node-label svccontroller.k3s.cattle.io/enablelb=false", False),
+    ],
+)
+def test_a_web_server_is_found_if_servicelb_would_take_its_port(
+    tmp_path: Path, role: Role, port: int, argument: str, is_found: bool
+) -> None:
+    listen_on(tmp_path, port)
+    launch = launch_of(PLANS[role], ServerSettings(args=(argument,)), AgentSettings(args=(argument,)))
+    found = [(each.verdict, each.code, "nginx" in each.remedy) for each in examine_web_ports(tmp_path, [launch])]
+    assert found == [(Severity.WRONG, "web-ports-in-use", True)] * is_found
+
+
+def test_the_web_ports_are_checked_only_before_the_first_start(tmp_path: Path) -> None:
+    def codes() -> set[str]:
+        engine = K3sEngine(ServerSettings(), AgentSettings(), root=tmp_path)
+        return {each.code for each in engine.examine([PLANS[Role.MASTER]])}
+
+    listen_on(tmp_path, 80)
+    assert "web-ports-in-use" in codes()
+    (tmp_path / "var/lib/rancher/k3s/server/db").mkdir(parents=True)
+    assert "web-ports-in-use" not in codes()

@@ -44,7 +44,7 @@ async def test_a_cluster_is_adopted_with_one_restart_and_handed_back_with_its_ow
     files = [await files_of(each) for each in machines]
 
     refused = await site.sh("kairos deploy server agent", check=False)
-    assert "add --adopt" in refused.stderr
+    assert "kairos deploy --adopt" in refused.stderr
     assert "with all its local volumes" in refused.stderr
 
     adopted = await site.sh("kairos deploy --adopt agent server --yes")

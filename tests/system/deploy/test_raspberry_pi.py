@@ -205,7 +205,9 @@ async def test_machines_that_cannot_be_changed_get_advice(site):
     nixos.path("/etc/NIXOS").touch()
     assert_unchanged = await watch(read_only, full, local, unmounted)
 
-    found = await problems(site, "read-only full local unmounted nixos --enable-cgroup")
+    found = await problems(site, "read-only full local nixos --enable-cgroup")
+    site.publish_fake_k3s()
+    found |= await problems(site, "unmounted --enable-cgroup")  # the doctor finds this
 
     assert found["read-only"].endswith("mount -o remount,rw /boot")
     assert "/boot is full" in found["full"]

@@ -1,10 +1,10 @@
 """The engines, a purge and the deployment's script meet real mounts, and files of others, in their directories."""
 
 import sys
-from importlib.resources import files
 from typing import NamedTuple
 
 import pytest
+from kairos_deploy.ssh import remote_functions
 
 from kairos_testing.lab import Lab
 
@@ -174,7 +174,7 @@ async def test_only_the_agents_own_state_is_deleted(machine, call):
 
 
 async def test_the_script_of_a_deployment_enters_no_mount(machine):
-    script = files("kairos_deploy").joinpath("remote.sh").read_text()
+    script = remote_functions()
     await sh(machine, "add 'a\\\tb/k3/file'; nas 'a\\\tb/k3s/mirror'; ln -s 'a\\\tb' link")
     call = f"cd '{ROOT}'; delete_trees missing/tree link/k3 link/k3s"
     output = await machine.run("sh", "-c", f"{script}\n{call}", check=False)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import shlex
 import subprocess
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from kairos_deploy.boot_line import WORD, enables_memory, file_in_use, is_boot_line, possible_values, with_memory
+
+from kairos_app.install.boot_line import WORD, enables_memory, file_in_use, is_boot_line, possible_values, with_memory
+from kairos_app.install.machine_steps import machine_functions
 
 
 @pytest.mark.parametrize(
@@ -76,7 +77,7 @@ def test_of_several_files_only_one_that_alone_fits_the_running_kernel_is_chosen(
 
 def replace_boot_file(file: Path, old: bytes, new: str, before: str = "") -> int:
     call = shlex.join(["replace_boot_file", str(file), hashlib.sha256(old).hexdigest(), new])
-    script = f"{files('kairos_deploy').joinpath('remote.sh').read_text()}\nsync() {{ :; }}\n{before}\n{call}"
+    script = f"{machine_functions()}\nsync() {{ :; }}\n{before}\n{call}"
     return subprocess.run(["sh", "-s"], input=script.encode(), capture_output=True, check=False).returncode
 
 

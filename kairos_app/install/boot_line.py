@@ -4,8 +4,6 @@ The firmware puts the first line of cmdline.txt after its own arguments, which i
 Raspberry Pi kernel applies the arguments in order. Source: raspberrypi.com/documentation, "config.txt".
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 
