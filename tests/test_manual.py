@@ -71,9 +71,9 @@ def test_the_glossary_defines_every_term_that_the_readme_or_the_overview_introdu
     assert singular - defined == set(), "add these terms to docs/reference/glossary.md"
 
 
-def test_the_readme_starts_with_the_installation_the_demo_and_both_ways_to_a_cluster() -> None:
-    install, develop, deploy, one_file, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
-    assert install.endswith(" . ./plugins/*\n"), "by path: no index has these packages"
+def test_the_readme_starts_with_the_way_without_ssh_and_then_has_deploy_and_the_demo() -> None:
+    one_file, deploy, develop, *_ = re.findall(r"```sh\n(.*?)```", (ROOT / "README.md").read_text(), re.DOTALL)
+    steps = (r"\. scripts/", "kairos init .*--installer", "sudo sh", "kairos get-kubeconfig", "kubectl get nodes")
+    assert re.fullmatch("".join(rf"{step}.*\n" for step in steps), one_file)
     assert re.fullmatch(r"kairos deploy .*\nkubectl get nodes\n", deploy)
-    assert re.fullmatch(r"kairos init .*\nsudo kairos install .*\n.*kubectl get nodes .*\n", one_file)
     assert re.fullmatch(r"\./run demo .*\n\./run test .*\n", develop)

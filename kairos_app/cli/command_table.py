@@ -123,7 +123,7 @@ COMMANDS: dict[str, Builtin] = {
 }
 
 WITHOUT_SSH = {
-    "init": "On your laptop: write that file, with a new token.",
+    "init": "On your laptop: write that file; --installer adds Kairos.",
     "generate-token": "Print only a token, for a file that you write.",
     "install": "On each machine, with the file: start the agent.",
     "get-kubeconfig": "On your laptop, with --merge: set up kubectl.",

@@ -140,6 +140,10 @@ class Site:
             self.publish_fake_k3s()
         await self.sh(f"kairos deploy pi@10.0.0.11 pi@10.0.0.12 {options}")
 
+    async def share_archive(self, archive: Path) -> None:
+        """Give the user the host's build of an archive, because the lab has no way to a package mirror."""
+        await asyncio.to_thread(_share_build_cache, archive, self.laptop.directory / f"disk{self.home}/.cache")
+
     async def dashboard_link(self) -> str:
         """Return a new sign-in link for the dashboard of the laptop's bridge."""
         return (await self.sh("kairos dashboard --no-open")).stdout.strip()
@@ -176,7 +180,7 @@ async def new_site(lab: Lab, laptop: Machine, archive: Path) -> Site:
     """Give a blank laptop its user, who knows no machine yet."""
     site = Site(lab, laptop, await add_user(laptop, "admin", UID), archive)
     await laptop.run("install", "-d", "-m700", f"-o{UID}", f"/run/user/{UID}")
-    await asyncio.to_thread(_share_build_cache, archive, laptop.directory / f"disk{site.home}/.cache")
+    await site.share_archive(archive)
     # A clone in /root would otherwise hide the programs in root's cache.
     await _expose(laptop, {ROOT, Path(sys.prefix), Path(sys.base_prefix), cache_directory()})
     await site.sh(
@@ -198,9 +202,9 @@ async def erase(machine: Machine) -> None:
 
 
 def _share_build_cache(archive: Path, target: Path) -> None:
-    """Give the user the host's build results, because the lab has no way to a package mirror."""
     source = cache_directory() / "dist"
-    for file in (*source.glob(f"runtime-{ARCH}/*/*.*"), *archive.parent.iterdir()):
+    arch = archive.parent.parent.name.removeprefix("archive-")
+    for file in (*source.glob(f"runtime-{arch}/*/*.*"), *archive.parent.iterdir()):
         copy = target / "kairos/dist" / file.relative_to(source)
         copy.parent.mkdir(parents=True, exist_ok=True)
         try:

@@ -72,5 +72,5 @@ def _official_archive(arch: str) -> Path:
     except KairosError as error:
         raise DeployError(
             f"cannot build Kairos for {arch}: {error} Without internet, run `kairos fetch DIRECTORY --arch {arch}` "
-            "on a connected computer, and give that directory to --from."
+            "on a connected computer, and give that directory to --from of `kairos deploy` or `kairos upgrade agent`."
         ) from None

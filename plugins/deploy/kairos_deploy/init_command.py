@@ -1,4 +1,4 @@
-"""`kairos init`: writes the file of a new cluster, and prints user data for cloud-init or the Kairos OS."""
+"""`kairos init`: writes the file of a new cluster, and an installer or user data for its machines."""
 
 from __future__ import annotations
 
@@ -19,17 +19,19 @@ from kairos_app.cli.output import print_or_save
 from kairos_app.cli.plugins.plugin_commands import fetch_cluster_file
 from kairos_app.cli.progress import ask, yes_option
 from kairos_app.cli.sudo import shell_program
-from kairos_app.cli.token import GET_KUBECONFIG, INSTALL_STEP
+from kairos_app.cli.token import GET_KUBECONFIG
 from kairos_core import ConfigError
 from kairos_core.interfaces.extension import ClusterFileRequest
 from kairos_core.system.files import is_present
 from kairos_deploy.config_file import ConfigFile, default_path
 from kairos_deploy.facts import CONFIG
 from kairos_deploy.file_check import check_file
+from kairos_deploy.installer.config_files import JOIN_ONLY
 from kairos_deploy.metadata_rules import RULES, RULES_FILE
 from kairos_deploy.new_config import Choices, cluster_options, name_from_selection, new_config
 from kairos_deploy.os_config import bundle_address, os_cloud_config
 from kairos_deploy.worker_file import worker_file
+lazy from kairos_deploy.installer.writing import check_target, write_installer
 
 _USER_DATA = """\
 #cloud-config
@@ -53,14 +55,11 @@ runcmd:
 {script}
 """
 
-_JOIN = """\
+_JOIN = f"""\
   - path: /etc/kairos/kairos_join.yaml
     permissions: "0600"
     content: |
-      # This machine joins an existing cluster, and never starts one.
-      p2p:
-        minimum_nodes: 1000
-"""
+{textwrap.indent(JOIN_ONLY, " " * 6)}"""
 
 _DOWNLOAD = """\
 from={url}
@@ -71,32 +70,45 @@ sh -c "$script" install.sh "$from" &&
 
 @dataclass(frozen=True, slots=True)
 class _Printing:
-    """The options for printing user data."""
+    """The options for printing user data, or for writing an installer."""
 
     cloud_init: bool
     release_url: str | None
     bundle: str | None
     output: Path | None
     join: bool | None
+    installer: Path | None
 
     @property
     def is_wanted(self) -> bool:
-        return self.cloud_init or self.bundle is not None
+        return self.cloud_init or self.bundle is not None or self.installer is not None
 
     def check(self) -> None:
-        """Raise UsageError if the options do not fit together."""
+        """Raise UsageError if the options do not fit together, and ConfigError if the installer has no place."""
         if self.release_url and not (self.cloud_init and re.fullmatch(r"(https?|file)://[!-~]+", self.release_url)):
             raise click.UsageError("--release-url needs --cloud-init, and an https, http or file URL.")
         if self.bundle and self.cloud_init:
             raise click.UsageError(
                 "use --os-bundle for the Kairos OS, or --cloud-init for other systems, but not both."
             )
-        if not self.is_wanted and (self.join is not None or self.output is not None):
-            raise click.UsageError("--output, --join and --no-join need --cloud-init or --os-bundle.")
+        if self.installer and (self.cloud_init or self.bundle or self.output):
+            raise click.UsageError("--installer cannot be combined with --cloud-init, --os-bundle or --output.")
+        if not self.is_wanted and self.output is not None:
+            raise click.UsageError("--output needs --cloud-init or --os-bundle.")
+        if not self.is_wanted and self.join is not None:
+            raise click.UsageError("--join and --no-join need --installer, --cloud-init or --os-bundle.")
+        if self.installer:
+            check_target(self.installer)
 
 
 @click.command()
 @cluster_options
+@click.option(
+    "--installer",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="Also write this new file, with which `sudo sh FILE` adds a machine to the cluster.",
+)
 @click.option("--cloud-init", is_flag=True, help="Print user data for machines that install themselves.")
 @click.option(
     "--os-bundle",
@@ -108,7 +120,8 @@ class _Printing:
 @click.option(
     "--join/--no-join",
     default=None,
-    help="With --cloud-init or --os-bundle: only join an existing cluster.  [default: join after kairos deploy]",
+    help="With --installer, --cloud-init or --os-bundle: only join an existing cluster.  [default: join after "
+    "kairos deploy; an installer also after get-kubeconfig, or after a week]",
 )
 @click.option(
     "--output",
@@ -125,10 +138,16 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
     """Write a commented configuration file for a new cluster.
 
     On a terminal, asks for what the options leave open. Creates the operator key if this machine has none. Never
-    replaces a file; --cloud-init and --os-bundle use the existing one.
+    replaces a file; --installer, --cloud-init and --os-bundle use the existing one.
     """
-    join = chosen.pop("join", None)
-    printing = _Printing(cloud_init, release_url, chosen.pop("os_bundle", None), chosen.pop("output", None), join)
+    printing = _Printing(
+        cloud_init=cloud_init,
+        release_url=release_url,
+        bundle=chosen.pop("os_bundle", None),
+        output=chosen.pop("output", None),
+        join=chosen.pop("join", None),
+        installer=chosen.pop("installer", None),
+    )
     printing.check()
     path = path or default_path()
     source = chosen.pop("source", None)
@@ -141,30 +160,38 @@ def init(path: Path | None, cloud_init: bool, release_url: str | None, yes: bool
         raise click.UsageError("--same-network needs --from, and cannot be combined with --nodes.")
     if source is not None:
         if printing.is_wanted:
-            raise click.UsageError("run the command first with --from, and then with --cloud-init or --os-bundle.")
+            raise click.UsageError("run the command first with only --from, and then without it.")
         _require_free(path, may_ask=sys.stdin.isatty() and not (yes or same_network))
         fetched = _fetch(path, choices, source, service, same_network=same_network)
         if choices.name is None:
             _check_name(fetched, may_ask=sys.stdin.isatty() and not yes)
         _save_fetched(fetched, choices, source, service, same_network=same_network)
         return
+    _write_files(path, choices, printing, may_ask=sys.stdin.isatty() and not yes)
+
+
+def _write_files(path: Path, choices: Choices, printing: _Printing, *, may_ask: bool) -> None:
+    """Create or read the cluster's file, and make from it what the options ask for. Raises KairosError."""
     config = ConfigFile.read(path)
-    if join and not (config and config.summary.quorum):  # without a quorum in the token, minimum_nodes sets the quorum
+    # Without a quorum in the token, the minimum_nodes of the user data would set the quorum.
+    if printing.join and not (config and (config.summary.quorum or printing.installer)):
         raise ConfigError(f"--join needs the file of an existing cluster that was created with --nodes, not {path}.")
     if config is None:
-        config = _create(path, choices, may_ask=sys.stdin.isatty() and not yes, pins_k3s=not printing.bundle)
+        config = _create(path, choices, may_ask=may_ask, pins_k3s=not printing.bundle)
     elif printing.is_wanted:
         choices.check_against(config)
-        check_file(config)
+        check_file(config, may_refuse=printing.installer is not None)
     else:
         raise ConfigError(
             f"{path} exists, and was not changed. For another cluster, add --cluster NAME or --config FILE."
         )
-    if printing.is_wanted:
+    if printing.installer:
+        write_installer(printing.installer, config, join=printing.join)
+        click.echo(f"Then, on this computer: {shell_program()} {GET_KUBECONFIG}{_selection(config)}", err=True)
+    elif printing.is_wanted:
         _print_user_data(config, choices, printing)
     else:
-        _suggest_deploy(path)
-        _suggest_install(path)
+        _suggest_both_ways(path)
 
 
 def _print_user_data(config: ConfigFile, choices: Choices, printing: _Printing) -> None:
@@ -189,29 +216,23 @@ def _print_user_data(config: ConfigFile, choices: Choices, printing: _Printing) 
 
 
 def _suggest_kubeconfig(config: ConfigFile) -> None:
+    command = f"{shell_program()} get-kubeconfig --merge{_selection(config)}"
+    click.echo(f"Next: install the machines, and run: {command}", err=True)
+
+
+def _selection(config: ConfigFile) -> str:
+    """Remember the file's cluster, and return the option with which other commands select it, after a space."""
     cluster = remember_cluster(config.path, config.summary.network_id)
-    option = "" if cluster.is_default else f" --cluster {shlex.quote(cluster.name)}"
-    click.echo(f"Next: install the machines, and run: {shell_program()} get-kubeconfig --merge{option}", err=True)
+    return "" if cluster.is_default else f" --cluster {shlex.quote(cluster.name)}"
 
 
-def _suggest_deploy(path: Path) -> None:
+def _suggest_both_ways(path: Path) -> None:
     is_default = path == default_path() and path.name == "kairos.yaml"
     option = "" if is_default else f" --config {shlex.quote(str(path))}"
     if path == default_path() and (name := selected_name()):  # unlike --config, this also selects NAME.key
         option = f" --cluster {shlex.quote(name)}"
-    click.echo(f"Next: {shell_program()} deploy{option} USER@HOST...", err=True)
-
-
-def _suggest_install(path: Path) -> None:
-    click.echo(f"Or, without SSH: {INSTALL_STEP}", err=True)
-    command = f"{shell_program()} {GET_KUBECONFIG}"
-    if path != default_path():  # commands find only the files in that directory
-        copy = default_path().with_name("NAME.yaml")
-        click.echo(f"Then copy it to {copy}, and run: {command} --cluster NAME", err=True)
-    elif name := selected_name():
-        click.echo(f"Then, on this computer: {command} --cluster {shlex.quote(name)}", err=True)
-    else:
-        click.echo(f"Then, on this computer: {command}", err=True)
+    click.echo(f"Next: {shell_program()} init{option} --installer FILE", err=True)
+    click.echo(f"Or, over SSH: {shell_program()} deploy{option} USER@HOST...", err=True)
 
 
 def _require_free(path: Path, *, may_ask: bool) -> None:
@@ -282,7 +303,7 @@ def _save_fetched(
     if choices.nodes is None and (needed := config.summary.nodes_to_start) > 1:
         advice = "For fewer, delete the file, and run this command again with --nodes N."
         click.echo(f"The new cluster needs at least {needed} machines. {advice}", err=True)
-    _suggest_deploy(path)
+    _suggest_both_ways(path)
     options = [f"--{name}={value}" for name, value in service.items() if value]
     click.echo(f"Then: {shell_program()} restore {shlex.join([source, *options, *selection])}", err=True)
     click.echo("For a rehearsal, add --drill to that command.", err=True)

@@ -54,16 +54,13 @@ def test_the_generated_config_file_is_private_and_pins_the_stable_k3s_version(tm
     assert (tmp_path / "operator.key").exists()
 
 
-@pytest.mark.parametrize(
-    ("options", "end"),
-    [((), "10m"), (("--cluster=shop",), "10m --cluster shop"), (("--config=DIR/own/a.yaml",), "10m --cluster NAME")],
-)
-def test_init_ends_with_both_ways_to_a_cluster(tmp_path: Path, options: tuple[str, ...], end: str) -> None:
-    result = init(*(each.replace("DIR", str(tmp_path)) for each in options))
-    over_ssh, install, connect = result.stderr.splitlines()[-3:]
-    assert over_ssh.endswith("USER@HOST...")
-    assert install.endswith("sudo kairos install")
-    assert connect.endswith(f"get-kubeconfig --merge --timeout {end}")
+@pytest.mark.parametrize("option", ["", "--cluster shop", "--config DIR/own/a.yaml"])
+def test_init_ends_with_both_ways_to_a_cluster(tmp_path: Path, option: str) -> None:
+    words = option.replace("DIR", str(tmp_path)).split()
+    result = init(*words)
+    installer, over_ssh = result.stderr.splitlines()[-2:]
+    assert installer.endswith(" ".join(["init", *words, "--installer FILE"]))
+    assert over_ssh.endswith(" ".join(["deploy", *words, "USER@HOST..."]))
     assert result.stdout == ""
 
 
@@ -207,7 +204,7 @@ def test_the_timeout_of_deploy_is_a_duration() -> None:
 
 def test_user_data_is_saved_only_in_a_new_private_file(tmp_path: Path) -> None:
     file = tmp_path / "user-data"
-    assert "need --cloud-init" in init(f"--output={file}").output
+    assert "needs --cloud-init" in init(f"--output={file}").output
     init("--engine=kubeadm")
     assert init("--cloud-init", f"--output={file}").stdout == ""
     assert file.read_bytes() == init("--cloud-init").stdout.encode()
