@@ -26,6 +26,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+VERSION_WAIT = 120.0
+"""Seconds that a machine without Kubernetes waits for the masters' version. A master may never publish it."""
+
 
 async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
     """Prepare this machine for a Kubernetes configuration. Raises EngineError if it cannot follow the definition."""
@@ -85,7 +88,23 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
         await asyncio.to_thread(masters.forget)
         if is_master and not cluster.origin:
             await finish_in_thread(masters.begin_cluster)
+    if plan.join and definition.kubernetes is None:
+        await _wait_for_version(fleet)
+        definition = fleet.definitions.current()
     await _install_version(fleet, definition, staged, cluster.origin)
+
+
+async def _wait_for_version(fleet: Fleet) -> None:
+    """Wait until the cluster's version is known, if this machine is going to download Kubernetes.
+
+    A machine may join before the first master is ready. A channel's release could be newer than that master's.
+    """
+    upgrader = fleet.host.engine.upgrader() if fleet.host.engine else None
+    if upgrader is None or await upgrader.installed() or await upgrader.local_files():
+        return
+    with suppress(TimeoutError):
+        async with asyncio.timeout(VERSION_WAIT):
+            await fleet.host.wait_until(lambda: fleet.definitions.current().kubernetes)
 
 
 async def _install_version(fleet: Fleet, definition: Definition, staged: Staged | None, origin: str) -> None:
