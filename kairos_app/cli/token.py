@@ -125,7 +125,7 @@ def token_for_nodes(text: str, nodes: int) -> str:
 
 def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> Iterator[str]:
     from kairos_core.cluster.addresses.address_pool import pod_network_for
-    from kairos_core.net.vpn_settings import NEW_CLUSTER_PORT
+    from kairos_core.net.vpn_settings import USUAL_VPN_PORT
     from kairos_sdk.overlay.random_pool import random_pool
 
     pool = pool or random_pool(nodes)
@@ -139,7 +139,7 @@ def _config_lines(token: Token, nodes: int, pool: IPv4Network | None = None) -> 
     if token.kairos and token.kairos.nodes == 1:
         yield "  minimum_nodes: 1  # start alone"
     yield "  vpn:"
-    yield f"    port: {NEW_CLUSTER_PORT}  # UDP; phones connect only if a machine's firewall admits it"
+    yield f"    port: {USUAL_VPN_PORT}  # UDP; phones connect only if a machine's firewall admits it"
     yield f"    subnet: {pool}  # VPN addresses; the same on every node"
 
 

@@ -29,6 +29,7 @@ from kairos_core.host.lan_addresses import LanAddress, attachment_of, is_linked,
 from kairos_core.host.netlink import all_routes, interface_addresses
 from kairos_core.interfaces import Engine
 from kairos_core.model import Command, EngineState, Finding, NodePlan, Preview, Remedy, Role, Severity
+from kairos_core.net.vpn_settings import USUAL_VPN_PORT
 from kairos_core.registry.builtin_names import (
     USUAL_PORT,
     lan_metrics_port,
@@ -209,7 +210,7 @@ def examine_guests(machine: MachineFacts, config: Config, port: int) -> Iterator
     if not port:
         return
     found = examine_guest_port(port, machine.ruleset, machine.ufw, machine.lan)
-    if found.verdict is Severity.WRONG and not overlay_port(config):
+    if found.verdict is Severity.WRONG and not overlay_port(config) and port != USUAL_VPN_PORT:
         # The guests' files have this port, so another one would need new files.
         remedy = Remedy(Remedy.of(found), f"  # to keep this port, set p2p.vpn.port: {port} on this machine")
         found = replace(found, message=f"{found.message}, which is random without p2p.vpn.port", remedy=remedy)

@@ -10,10 +10,10 @@ from kairos_core.net.prefixes import NEVER_ROUTED, Prefix
 from kairos_core.settings import After, Before, Settings, Shown, setting
 
 DEFAULT_SUBNET = IPv4Network("10.1.0.0/24")
-NEW_CLUSTER_PORT = 7376
-"""The `port` in a new cluster's file. A firewall needs a rule for phones, so it must be fixed. It is near Kairos' other
-ports, below the kernel's ephemeral range and the NodePorts, and differs from those of WireGuard and flannel
-(51820-51821) and of Tailscale (41641)."""
+USUAL_VPN_PORT = 7376
+"""The port that a node prefers, and that a new cluster's file sets. A firewall needs a rule for phones, so it must be
+fixed. It is near Kairos' other ports, below the kernel's ephemeral range and the NodePorts, and differs from those of
+WireGuard and flannel (51820-51821) and of Tailscale (41641)."""
 OVERHEAD = 80
 """Bytes that WireGuard adds to an inner packet, at most: IPv6 header 40, UDP header 8, transport header 16, tag 16."""
 MAX_MTU = 1500 - OVERHEAD
@@ -137,7 +137,7 @@ class VpnSettings(Settings):
     interface: str = setting(default="kairos0", pattern=r"^[^\s/:%]{1,15}$")
     """The name of the tunnel's interface; Linux allows 15 characters."""
     port: int = setting(default=0, ge=0, le=65535)
-    """The tunnel's UDP port. 0 picks a free port, and reuses it after a restart if possible."""
+    """The tunnel's UDP port. 0 picks a free port: the one that it had before, or else 7376, or else any."""
     mtu: int | None = setting(default=None, ge=MIN_MTU, le=MAX_MTU)
     """The tunnel's MTU, from 1280 to 1420. Default: the smallest MTU of this machine's LAN interfaces minus 80, but
     at least 1360 if the pods have IPv6."""

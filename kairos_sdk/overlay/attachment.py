@@ -13,7 +13,7 @@ from kairos_core.host.lan_interfaces import is_tunnel
 from kairos_core.interfaces import NetworkHost
 from kairos_core.model import Attachment, Finding, FindingKind, Severity
 from kairos_core.net.prefixes import ConnectedNetwork, Prefix, is_almost_default, is_within
-from kairos_core.net.vpn_settings import VpnSettings
+from kairos_core.net.vpn_settings import USUAL_VPN_PORT, VpnSettings
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.overlay.entries import VPN_TOPIC
 
@@ -155,7 +155,15 @@ async def lease_address(host: NetworkHost, settings: VpnSettings) -> IPv4Address
     return address
 
 
-def last_port(host: NetworkHost) -> int:
+def ports_to_try(host: NetworkHost, settings: VpnSettings) -> tuple[int, ...]:
+    """Return the UDP ports for the tunnel, the best first; 0 is any free one. A bridge leaves the usual one free."""
+    if settings.port:
+        return (settings.port,)
+    preferred = (_last_port(host), 0 if host.is_bridge else USUAL_VPN_PORT)
+    return (*dict.fromkeys(filter(None, preferred)), 0)
+
+
+def _last_port(host: NetworkHost) -> int:
     """Return the UDP port that this node last published in the ledger, or 0. Peers expect it after a restart."""
     entry = host.published(VPN_TOPIC).get(host.identity.peer_id, {})
     port = entry.get("port", entry.get("last_port"))

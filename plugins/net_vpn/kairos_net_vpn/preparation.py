@@ -12,7 +12,7 @@ from kairos_net_vpn.host.device import open_udp
 from kairos_net_vpn.host.lan import interface_of
 from kairos_net_vpn.supervision import handover
 from kairos_net_vpn.supervision.handover import RunningDataPlane
-from kairos_sdk.overlay.attachment import last_port
+from kairos_sdk.overlay.attachment import ports_to_try
 
 
 def require_free_address(settings: VpnSettings, address: IPv4Address) -> None:
@@ -34,7 +34,7 @@ def open_sockets(
         with running.udp, running.handover_socket:
             yield running.udp, running.handover_socket
         return
-    with open_udp(settings.port, last_port(host)) as udp:
+    with open_udp(ports_to_try(host, settings)) as udp:
         handover_socket = handover.open_socket(host.state_directory, settings.interface)
         with handover_socket or nullcontext():
             yield udp, handover_socket

@@ -20,8 +20,8 @@ from kairos_sdk.kernel.sysctls import has_ipv6
 from kairos_sdk.overlay.attachment import (
     PSK_PURPOSE,
     check_pool,
-    last_port,
     lease_address,
+    ports_to_try,
     preview_attachment,
     require_free_pool,
 )
@@ -102,7 +102,7 @@ def _interface(host: NetworkHost, settings: VpnSettings, place: Place) -> Interf
             name=settings.interface,
             owner=kernel.owner_of(host.state_directory),
             private_key=host.identity.exchange_key("vpn").private_bytes_raw(),
-            ports=(settings.port,) if settings.port else tuple(dict.fromkeys((last_port(host), 0))),
+            ports=ports_to_try(host, settings),
             mtu=place.mtu,
             addresses=tuple(addresses),
         )

@@ -207,13 +207,13 @@ def _creation_error(name: str, error: OSError) -> NetworkError:
     return NetworkError(f"cannot create the tunnel {name!r}: {reason}{advice}")
 
 
-def open_udp(port: int, last_port: int = 0) -> socket.socket:
+def open_udp(ports: tuple[int, ...]) -> socket.socket:
     """Open the data plane's UDP socket, for IPv6 and IPv4 where the kernel has both.
 
-    With `port` 0 the socket gets `last_port` where that is free, else any free port. Raises NetworkError.
+    It gets the first of `ports` that is free. Raises NetworkError.
     """
     last: OSError | None = None
-    for number in dict.fromkeys((port,) if port else (last_port, 0)):
+    for number in ports:
         for family in (socket.AF_INET6, socket.AF_INET):
             try:
                 return _bind(family, number)
@@ -221,7 +221,7 @@ def open_udp(port: int, last_port: int = 0) -> socket.socket:
                 last = error
     reason = last.strerror if last else "no address family"
     raise NetworkError(
-        f"cannot listen on UDP port {port}: {reason}. "
+        f"cannot listen on UDP port {ports[0]}: {reason}. "
         "Free the port, or choose another with p2p.vpn.port (0 picks a free port)."
     ) from last
 

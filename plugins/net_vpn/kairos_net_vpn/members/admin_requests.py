@@ -15,6 +15,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Network, ip_address
 from typing import Any, NoReturn
 
 from kairos_core import Address, GuestAccess, NetworkError, NetworkHost, PeerId, VpnSettings, write_guests
+from kairos_core.net.vpn_settings import USUAL_VPN_PORT
 from kairos_net_vpn.members import wgquick
 from kairos_net_vpn.members.delegation import Delegation
 from kairos_sdk.overlay.attachment import PSK_PURPOSE
@@ -151,7 +152,8 @@ class AdminRequests:
                 )
             )
         # A bridge may have read the cluster's file without the settings that were applied later.
-        is_port_fixed = self._is_port_fixed or (len(nodes) > 1 and len({node.port for node in nodes}) == 1)
+        ports = {node.port for node in nodes}
+        is_port_fixed = self._is_port_fixed or ports == {USUAL_VPN_PORT} or (len(nodes) > 1 and len(ports) == 1)
         found: dict[str, str] = {}
         if not (answer["endpoint"] and answer["keepalive"]):  # otherwise the nodes send first
             found.update(guest_warnings.port_warnings(nodes, is_port_fixed=is_port_fixed))

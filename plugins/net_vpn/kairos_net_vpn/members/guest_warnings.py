@@ -34,7 +34,7 @@ def port_warnings(nodes: Sequence[ListedNode], *, is_port_fixed: bool) -> Iterat
     """Yield the code and text of a warning if a firewall blocks a node's port, or may do so."""
     blocked = [node for node in nodes if node.guest_port == BLOCKED]
     unsure = [node for node in nodes if node.guest_port not in (BLOCKED, OPEN)]
-    cause = "" if is_port_fixed else " Without p2p.vpn.port, each node has a random port."
+    cause = "" if is_port_fixed else " Without p2p.vpn.port, a node may have a random port."
     if blocked:
         text = (
             f"The guest cannot connect to these nodes, whose firewall blocks the VPN's UDP port: {_ports(blocked)}."
