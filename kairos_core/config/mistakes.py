@@ -8,9 +8,11 @@ from difflib import get_close_matches
 
 from kairos_core.config.cidr_overlap import overlap_warnings
 from kairos_core.config.database_url import problem_of
+from kairos_core.config.k3s_files import flag_values, k3s_file_mistakes
 from kairos_core.config.sections import CloudConfig
 from kairos_core.config.values import DEFAULT_TUNNEL
 from kairos_core.config.warnings import ENGINE_BLOCKS, PLACEHOLDER, databases_of, enabled_in
+from kairos_core.model import Role
 from kairos_core.yaml.tree import YamlNode
 
 REFERENCE_TUNNEL = "edgevpn0"
@@ -44,6 +46,8 @@ def config_mistakes(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     yield from _tunnel(config, root)
     yield from _node_names(config)
     yield from _disabled_components(config)
+    yield from _load_balancers(config)
+    yield from k3s_file_mistakes(config, root)
 
 
 def unused_engines(config: CloudConfig, root: YamlNode, sections: Collection[str]) -> Iterator[str]:
@@ -104,6 +108,20 @@ def _disabled_components(config: CloudConfig) -> Iterator[str]:
             else:
                 continue
             yield f"k3s.args: --disable={name[:64]} names no component of k3s. {advice}"
+
+
+def _load_balancers(config: CloudConfig) -> Iterator[str]:
+    """kube-vip would announce the nodes' own addresses, which ServiceLB gives to each Service."""
+    p2p = config.p2p
+    if p2p is None or p2p.plugins.engine not in (None, "k3s") or p2p.role in (Role.WORKER, Role.NONE):
+        return
+    values = (value for key, value in config.kubevip.config.items() if key.lower() in ("enableservices", "svc_enable"))
+    has_services = config.kubevip.enabled and any(str(value).lower() in ("true", "t", "1") for value in values)
+    if has_services and "servicelb" not in flag_values(config.k3s.args, "disable"):
+        yield (
+            "kubevip.config.enableServices is true while k3s' ServiceLB is on, so one node would take the addresses "
+            "of the others. Add --disable=servicelb to k3s.args."
+        )
 
 
 def _node_names(config: CloudConfig) -> Iterator[str]:

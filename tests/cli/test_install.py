@@ -46,6 +46,32 @@ def service_files(root: Path) -> dict[str, Path]:
     return {str(path.relative_to(root)): path for path in found if path.is_file() or path.is_symlink()}
 
 
+@pytest.mark.parametrize(
+    ("block", "path", "setting"),
+    [
+        ("write_files: [{path: PATH}]", "/etc/rancher/k3s/registries.yaml", "k3s.registries"),
+        ("stages: {boot: [{files: [{path: PATH}]}]}", "/var/lib/rancher/k3s/server/manifests/a.yaml", "p2p.files"),
+        ("write_files: [{path: PATH}]\nk3s: {args: [--resolv-conf=PATH]}", "/etc/pods.conf", "p2p.files"),
+    ],
+)
+def test_install_refuses_a_file_for_kubernetes_that_nothing_has_written(image: Path, block, path, setting) -> None:
+    (image / "etc/kairos/more.yaml").write_text(block.replace("PATH", path))
+    result = run("install", "--root", str(image))
+    assert (result.exit_code, service_files(image)) == (1, {})
+    assert f"block {block.partition(':')[0]}. Move its content to {setting}," in result.stderr
+    (image / path[1:]).parent.mkdir(parents=True, exist_ok=True)
+    (image / path[1:]).touch()
+    assert run("install", "--root", str(image)).exit_code == 0
+
+
+def test_install_warns_of_other_unwritten_files_except_on_the_kairos_os(image: Path) -> None:
+    (image / "etc/kairos/more.yaml").write_text("write_files: [{path: /etc/motd}, 5]\nstages: {boot: text}")
+    result = run("install", "--root", str(image))
+    assert (result.exit_code, "/etc/motd does not exist" in result.stderr) == (0, True)
+    (image / "etc/kairos-release").touch()
+    assert "/etc/motd" not in run("install", "--root", str(image)).stderr
+
+
 def test_install_writes_and_enables_the_service_and_lists_the_files(image: Path) -> None:
     result = run("install", "--root", str(image))
     assert result.exit_code == 0, result.output

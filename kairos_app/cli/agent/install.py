@@ -31,6 +31,7 @@ from kairos_app.install.init_system import Init, find_init, running_init
 from kairos_app.install.installer import Installation, Outcome
 from kairos_app.install.obstacles import find_obstacles, is_certain, is_harmful
 from kairos_app.install.started_files import were_edited
+from kairos_app.install.unwritten_files import UnwrittenFile, unwritten_files
 from kairos_core.agent.assembly import network_block
 from kairos_core.cluster.election.rounds import JOIN_ONLY
 from kairos_core.errors import ConfigError, ServiceError
@@ -168,6 +169,14 @@ def _absolute(path: Path, root: Path, option: str) -> Path:
     return Path(os.path.abspath(path))
 
 
+def _check_unwritten_files(files: Sequence[UnwrittenFile], *, is_new: bool) -> None:
+    """Warn of the files, or raise ConfigError if a new machine would start Kubernetes without some of them."""
+    if is_new and (needed := [each.message for each in files if each.is_for_kubernetes]):
+        raise ConfigError("\n".join(needed))
+    for each in files:
+        _warn(each.message)
+
+
 def _check_configuration(
     configs: Sequence[Path], root: Path, api: str, state: Path
 ) -> tuple[Sequence[Document], list[Finding]]:
@@ -199,6 +208,9 @@ def _check_configuration(
         if warning not in config.mistakes:  # they are among the obstacles
             _warn(warning)
     network_block(config)
+    _check_unwritten_files(
+        list(unwritten_files(documents, config, root)), is_new=not (_is_live(root) and has_run(state))
+    )
     make_private(documents, config)
     finding = secrecy(public_documents(documents), config)
     if finding.verdict is Severity.WRONG:

@@ -57,7 +57,7 @@ class Noted(Connection):
         ("SELinux", "selinux-policy-missing", True),
         ("default route", "no-service-route", True),
         ("firewall", "firewall-unclear", True),  # its remedy is no command that --open-firewall could run
-        ("load balancer", "two-load-balancers", False),
+        ("embedded registry", "k3s-registry-unused", False),
     ],
 )
 async def test_a_note_that_predicts_a_failure_is_a_warning_and_stops_nothing(check, code, is_shown, capsys) -> None:

@@ -14,7 +14,7 @@ import yaml
 from kairos_core import EngineError, SecretStr
 from kairos_core.errors import ConfigError
 from kairos_core.yaml.encoding import decode_text
-from kairos_core.yaml.verbatim import dump_yaml, load_verbatim
+from kairos_core.yaml.verbatim import as_go_reads, dump_yaml, load_verbatim
 from kairos_engine_k3s.launch import HOME, Launch
 from kairos_engine_k3s.registry_settings import Access, Registries
 from kairos_sdk.service.arguments import argument_value
@@ -52,6 +52,24 @@ def mirrors_of(launch: Launch, disk: Disk) -> dict[str, Any]:
     """Return the mirrors in the file that k3s reads, by registry. Blocks. Raises EngineError."""
     mirrors = _read(disk.path(argument_value(launch.effective, _FLAG) or REGISTRIES)).get("mirrors")
     return mirrors if isinstance(mirrors, dict) else {}
+
+
+def problem_in(file: Path) -> str:
+    """Return why k3s cannot read a registries.yaml, as the end of a sentence about it, or "". Blocks.
+
+    k3s then never starts its node. Source: rancher/wharfie, pkg/registries/types.go.
+    """
+    try:
+        document = as_go_reads(_read(file))
+    except EngineError:
+        return "is unreadable, or is not a YAML mapping"
+    for section in ("mirrors", "configs"):
+        entries = document.get(section) or {}
+        if not isinstance(entries, dict) or not all(isinstance(each, dict | None) for each in entries.values()):
+            return f"has a list or a text below `{section}`, where k3s expects a mapping for each registry"
+        if not all(isinstance((each or {}).get("endpoint"), list | None) for each in entries.values()):
+            return "has an `endpoint` that is not a list"
+    return ""
 
 
 def _config(access: Access, certificates: list[File]) -> dict[str, Any]:

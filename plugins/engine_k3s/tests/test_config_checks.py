@@ -10,9 +10,8 @@ from kairos_engine_k3s.launch import Launch, launch_of
 from kairos_engine_k3s.preflight import advise
 from kairos_engine_k3s.settings import AgentSettings, ServerSettings
 
-from kairos_core import Attachment, Manifest, NodePlan, Role, Severity
+from kairos_core import Attachment, NodePlan, Role, Severity
 from kairos_core.yaml.parsers import load_yaml
-from kairos_sdk.engine.manifests import format_manifest
 
 
 def launched(*arguments: str, role: Role = Role.CLUSTER_INIT, **configured: object) -> Launch:
@@ -58,13 +57,21 @@ def test_pods_and_services_must_have_the_same_ip_families(tmp_path: Path) -> Non
         assert "different IP families" in findings(tmp_path, launched(*wrong, role=Role.MASTER))["dual stack"]
 
 
-def test_kube_vip_for_services_conflicts_with_servicelb(tmp_path: Path) -> None:
-    manifest = Manifest("kubevip.yaml", format_manifest([{"env": [{"name": "svc_enable", "value": "true"}]}]))
-    plan = NodePlan(Role.MASTER, "a", Attachment(manifests=(manifest,)))
-    both = launch_of(plan, ServerSettings(), AgentSettings())
-    assert "--disable=servicelb" in findings(tmp_path, both)["load balancer"]
-    settings = ServerSettings(args=("--disable=servicelb", "--disable=traefik"))
-    assert findings(tmp_path, launch_of(plan, settings, AgentSettings())) == {}
+@pytest.mark.parametrize(
+    ("text", "is_valid"),
+    [
+        ("", True),
+        ("mirrors:\n  '*':\n  a.example: {endpoint: [https://b.example]}\nconfigs:\n", True),
+        ("mirrors:\n  a.example\n  - https://b.example\n", False),
+        ("mirrors:\n  a.example:\n    - https://b.example\n", False),
+        ("mirrors: {a.example: {endpoint: https://b.example}}", False),
+        ("configs: [", False),
+    ],
+)
+def test_doctor_reports_a_registries_file_that_k3s_cannot_read(tmp_path: Path, text: str, is_valid: bool) -> None:
+    (tmp_path / "etc/rancher/k3s").mkdir(parents=True)
+    (tmp_path / "etc/rancher/k3s/registries.yaml").write_text(text)
+    assert ("registries" not in findings(tmp_path, launched())) is is_valid
 
 
 def test_doctor_reports_an_embedded_registry_without_a_registry_list(tmp_path: Path) -> None:
