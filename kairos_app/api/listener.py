@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import stat
+import sys
 from collections.abc import MutableMapping
 from contextlib import closing, suppress
 from pathlib import Path
@@ -16,9 +17,10 @@ _BACKLOG = 64
 _SYSTEMD_FIRST = 3  # sd_listen_fds(3): passed sockets begin at descriptor 3
 
 
-def unix_listener(path: Path) -> socket.socket:
+def unix_listener(path: Path, user: int | None = None) -> socket.socket:
     """Listen on a unix socket with mode 0600, replacing a stale one. Creates a missing directory with mode 0700.
 
+    Root can give the socket to another `user`, who may then pass through its directory, but not list or change it.
     Raises ControlError when another process serves it, or when it is not a socket.
     """
     _remove_stale(path)
@@ -27,6 +29,9 @@ def unix_listener(path: Path) -> socket.socket:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         sock.bind(str(path))
         path.chmod(0o600)  # before listen(), so that no client can connect earlier
+        if user is not None and sys.platform != "win32":
+            os.chown(path, user, -1)
+            path.parent.chmod(0o711)
         sock.listen(_BACKLOG)
     except OSError as error:
         sock.close()

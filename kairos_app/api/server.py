@@ -40,7 +40,8 @@ class Listen:
     """The addresses to serve: a unix socket, a TCP address (port 0: any), or both.
 
     The bearer token for TCP is written to `token_file`, with mode 0600. `names` are further host names that TCP clients
-    use. With `activation`, a socket passed by systemd replaces the unix socket.
+    use. With `activation`, a socket passed by systemd replaces the unix socket. `user` is the ID of the user who owns
+    the unix socket, if not this process' user.
     """
 
     socket: Path | None = Path("/run/kairos/api.sock")
@@ -48,6 +49,7 @@ class Listen:
     token_file: Path = Path("/run/kairos/api.token")
     names: tuple[str, ...] = ()
     activation: bool = False
+    user: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,7 +183,7 @@ def _open(listen: Listen, stack: ExitStack) -> list[socket.socket]:
     if passed:
         sockets.append(stack.enter_context(passed))
     elif listen.socket and not IS_WINDOWS:
-        sockets.append(stack.enter_context(unix_listener(listen.socket)))
+        sockets.append(stack.enter_context(unix_listener(listen.socket, listen.user)))
         stack.callback(remove_socket, listen.socket, listen.socket.lstat())
     if listen.tcp:
         sockets.append(stack.enter_context(tcp_listener(*listen.tcp)))

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from kairos_app.api.clusters import selected_cluster
+from kairos_app.api.clusters import known_clusters, selected_cluster
 from kairos_app.cli.agent.run_node import Listening, run_node
 from kairos_app.cli.agent.start import DEFAULT_RUN, Documents, read_config
 from kairos_app.cli.bridges.bridge_files import files_directory
@@ -24,7 +24,8 @@ from kairos_app.cli.bridges.rootless import make_run_directory, needs_root, unpr
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import cluster_option, config_option
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.system import IS_LINUX, IS_WINDOWS
+from kairos_core.system import IS_LINUX, IS_WINDOWS, user_id
+lazy from kairos_app.api.sessions import sudo_or_own_uid
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -45,6 +46,8 @@ _SECOND_BRIDGE = (
     "Commands with sudo now use this bridge. Commands without sudo still use your bridge without root, which may keep "
     "running."
 )
+
+_SHARED_BRIDGE = "Commands now use this bridge, also without sudo. Your bridge without root may keep running."
 
 _switch: dict[str, Any] = {"type": click.BOOL, "is_flag": False, "flag_value": "true", "default": None}
 """A boolean flag that can be given alone or with a value, as in Go: `--dht=false`."""
@@ -133,7 +136,9 @@ def bridge(run_dir: Path | None, api: str | None, lease_dir: Path | None, **give
         config = with_free_vpn_port(config)
     other = find_users_bridge(run_dir)
     listening = _listening(run_dir, api, other, is_on_demand=given["on_demand"])
-    config = _beside_others(config, run_dir, other, agent)
+    if run_dir == DEFAULT_RUN and not _has_automatic_bridge(given):
+        listening.user = _user_of_sudo()
+    config = _beside_others(config, listening, other, agent)
     config = _choose_tunnel(config, plugins, agent, is_on_demand=given["on_demand"])
     if given["on_demand"]:
         from kairos_app.cli.bridges.idle_bridge import (
@@ -165,12 +170,27 @@ def _listening(run_dir: Path, api: str | None, other: RunningBridge | None, *, i
     return choose_listening(run_dir, api, other)
 
 
-def _beside_others(config: Config, run_dir: Path, other: RunningBridge | None, agent: LocalAgent | None) -> Config:
+def _has_automatic_bridge(given: dict[str, Any]) -> bool:
+    """Return True if commands without sudo can start a bridge of their own, because they know the cluster's file."""
+    known = {cluster.file.resolve() for cluster in known_clusters().values()}
+    return not given["token"] and all(path.resolve() in known for path in given["paths"])
+
+
+def _user_of_sudo() -> int | None:
+    user = sudo_or_own_uid()
+    return None if user == user_id() else user
+
+
+def _beside_others(
+    config: Config, listening: Listening, other: RunningBridge | None, agent: LocalAgent | None
+) -> Config:
     """Print how commands reach this bridge beside an agent or another bridge. Root's second one gets its own name."""
     from kairos_core.config.hostname import plain_hostname
 
+    run_dir = listening.run_dir
     if other and run_dir == DEFAULT_RUN:
-        click.echo(f"{_SECOND_BRIDGE} {other.stop_advice}", err=True)
+        effect = _SECOND_BRIDGE if listening.user is None else _SHARED_BRIDGE
+        click.echo(f"{effect} {other.stop_advice}", err=True)
         config = replace(config, hostname=plain_hostname(f"{socket.gethostname().partition('.')[0]}-root"))
     if agent and agent.status:
         click.echo(

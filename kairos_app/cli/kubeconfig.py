@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shlex
+import shutil
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -22,6 +24,7 @@ from kairos_core.errors import ConfigError, ControlError
 from kairos_core.system.files import is_present
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
+lazy from kairos_app.cli.kubectl.sudo_user import SudoUser
 
 __all__ = ["fetch_kubeconfig"]
 
@@ -31,6 +34,8 @@ _LOCAL_ONLY = (
 )
 
 _LOCAL_SERVER = "https://127.0.0.1:"
+
+_K3S_KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
 
 SHARE_TIMEOUT = 20.0
 """Seconds that a master may take to share the kubeconfig with a bridge that has just found the cluster."""
@@ -107,10 +112,12 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     if is_local:
         click.echo(_LOCAL_ONLY, err=True)
     if merge:
-        from kairos_app.cli.kubectl.exec_entry import with_exec_entry
+        from kairos_app.cli.kubectl.exec_entry import with_exec_entry, with_users_exec_entry
 
         context = context or checked_network(client, None)
-        if is_local:
+        if (user := SudoUser.find()) and not direct:
+            kubeconfig = with_users_exec_entry(kubeconfig, client.status(), user)
+        elif is_local:
             kubeconfig = with_exec_entry(kubeconfig, client.status())
         _merge(file or default_file(), kubeconfig, context, replace=replace, as_json=as_json)
         return
@@ -132,8 +139,17 @@ def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json:
             print_json({"error": {"code": error_code(error), "message": str(error)}})
         raise
     click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+    if not _named_files() and _is_kubectl_of_k3s():
+        advice = f"export KUBECONFIG={shlex.quote(str(target))}"
+        click.echo(f"This machine's kubectl is k3s, which reads that file only after: {advice}", err=True)
     if as_json:
         print_json({"file": str(target), "context": context})
+
+
+def _is_kubectl_of_k3s() -> bool:
+    """Return True if kubectl prefers k3s' own kubeconfig to ~/.kube/config. Source: k3s, pkg/kubectl/main.go."""
+    kubectl = shutil.which("kubectl") or shutil.which("kubectl", path="/usr/local/bin")  # sudo may omit that
+    return kubectl is not None and Path(kubectl).resolve().name == "k3s" and os.path.exists(_K3S_KUBECONFIG)
 
 
 def _issue_for_user(**options: Any) -> None:
@@ -226,8 +242,13 @@ def _named_files() -> list[Path]:
 
 
 def default_file() -> Path:
-    """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config."""
-    return next(iter(_named_files()), None) or home_directory() / ".kube" / "config"
+    """Return the kubeconfig file that kubectl writes to: the first path in $KUBECONFIG, or else ~/.kube/config.
+
+    Under sudo, the home directory is that of the user who has run it.
+    """
+    user = SudoUser.find()
+    home = user.home if user else home_directory()
+    return next(iter(_named_files()), None) or home / ".kube" / "config"
 
 
 def kubectl_follows_masters(name: str) -> bool:
@@ -278,6 +299,8 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
                 click.echo(f"the previous kubeconfig was saved as {previous}", err=True)
             if status is None or merged != existing or status.st_mode & 0o077:
                 write_whole(target, merged.encode(), owner=status)
+        if user := SudoUser.find():
+            user.hand_over(target)
     except OSError as error:
         raise UnusableFileError(
             f"cannot merge the kubeconfig into {target}: {error.strerror}. The file was not changed."

@@ -1,6 +1,5 @@
 """Decrypts the admin kubeconfig that the masters share, and points it at an API server that this machine reaches."""
 
-from kairos_app.control.elastic_ip import is_at_other_site
 from kairos_app.control.interface import NotGrantedError
 from kairos_app.control.operator_keys import compare_keys, examine_unsigned_change
 from kairos_app.control.other_clusters import examine_other_clusters
@@ -25,7 +24,7 @@ from kairos_sdk.text import clean
 def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
     """Return the kubeconfig. With `failover`, it names the local load balancer if that runs. Raises ControlError.
 
-    For a bridge at another site, the masters' addresses in the VPN then replace a private elastic IP.
+    For a bridge, the masters' addresses in the VPN then replace an elastic IP, because a laptop moves.
     """
     actions = node.reconciler.actions
     view = node.reconciler.look()
@@ -50,7 +49,7 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
         raise ControlError(_why_no_kubeconfig(node, view, order))
     report_use(node.driver, decision.cluster_id, Use.USED)
     published = [server.endpoint for server in ranked_servers(view, decision)]
-    if failover and node.kind == "operator" and any(is_at_other_site(node, each, masters) for each in published):
+    if failover and node.kind == "operator":
         view = through_vpn(node, view)
     servers = ranked_servers(view, decision)
     local = failover.local_address(view, decision) if failover else None

@@ -320,7 +320,8 @@ class NodeReport:
         of_plugins = (*_findings_of(node.parts.discoveries), *_findings_of(node.parts.jobs))
         of_agent = (*examine(replace(self.cluster_facts(), warnings=())), *self._of_damage())
         own = [each for each in (*of_agent, *of_plugins) if _is_of_one_machine(each)]
-        own += examine_host_networks(node.config, node.plugins)
+        role = self._reconciler.actions.role
+        own += examine_host_networks(node.config, node.plugins, may_be_master=role is not None and role.is_master)
         own += _findings_of(self.networks if self._is_attached else {})
         wrong = (each for each in own if each.verdict is Severity.WRONG)
         return [self._named(each) for each in wrong if each.code not in _IN_MACHINE_HEALTH]

@@ -27,6 +27,7 @@ _SHOWN = 4
 
 _UNIQUE_LOCAL = ip_network("fc00::/7")  # RFC 4193
 
+_ELASTIC_IP_OUTSIDE = FindingKind("elastic-ip-outside", is_per_machine=True)
 _NETWORK_OVERLAP = FindingKind("network-overlap", is_per_machine=True)
 _NODE_IP_MISSING = FindingKind("node-ip-missing", is_per_machine=True)
 
@@ -120,7 +121,7 @@ def _elastic_ip(
             remedy = "set kubevip.eip to a free address of the LAN, or announce it by BGP"
             if Role.WORKER in roles and runs_over_overlay(config):
                 remedy += ". If this machine is at another site, set p2p.role: worker"
-            yield Finding("elastic IP", Severity.WRONG, message, remedy, code="elastic-ip-outside", subject=str(eip))
+            yield Finding("elastic IP", Severity.WRONG, message, remedy, kind=_ELASTIC_IP_OUTSIDE, subject=str(eip))
 
 
 def _node_ip(config: Config, around: HostNetworks) -> Iterator[Finding]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -15,10 +16,16 @@ from click.testing import CliRunner, Result
 from kairos_deploy import kubectl_access
 
 from kairos_app.api.client import NotFoundError
+from kairos_app.api.clusters import Cluster
 from kairos_app.cli.kubeconfig import default_file, get_kubeconfig, kubectl_follows_masters
+from kairos_app.cli.kubectl.exec_entry import with_users_exec_entry
+from kairos_app.cli.kubectl.sudo_user import SudoUser
 from kairos_app.cli.progress import Progress
+from kairos_app.kubeconfig.api_servers import balancer_port
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET
 from kairos_core.errors import ConfigError, ControlError
+from kairos_core.system import is_root
+from kairos_testing.agents import Network
 from kairos_testing.served import ServedNode, served_node
 
 KUBECONFIG = """\
@@ -59,6 +66,56 @@ def refused(agent: ServedNode, file: Path) -> str:
     result = get(agent, "--merge", "--file", str(file))
     assert isinstance(result.exception, ConfigError), result.output
     return str(result.exception)
+
+
+@pytest.fixture
+def users_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The home directory of a user who has run the command with sudo."""
+    if not is_root():
+        pytest.skip("only root can give a file to another user")
+    home = tmp_path / "pi"
+    home.mkdir()
+    os.chown(home, 4242, 4243)
+    monkeypatch.setattr("pwd.getpwuid", lambda _: SimpleNamespace(pw_dir=str(home), pw_gid=4243))
+    monkeypatch.delenv("KUBECONFIG", raising=False)
+    monkeypatch.setenv("HOME", str(tmp_path / "root"))
+    monkeypatch.setenv("SUDO_UID", "4242")
+    monkeypatch.setenv("SUDO_COMMAND", "/usr/local/bin/kairos get-kubeconfig --merge")
+    return home
+
+
+@pytest.mark.parametrize("has_roots_file", [False, True])
+def test_under_sudo_the_merged_file_is_the_callers(agent: ServedNode, users_home: Path, has_roots_file: bool) -> None:
+    file = users_home / ".kube/config"
+    if has_roots_file:
+        file.parent.mkdir()
+        file.write_text(KUBECONFIG)
+    assert get(agent, "--merge").exit_code == 0
+    assert [(each.stat().st_uid, each.stat().st_gid) for each in (file, file.parent)] == [(4242, 4243)] * 2
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_under_sudo_a_file_outside_the_callers_home_stays_roots(agent: ServedNode, users_home: Path, tmp_path) -> None:
+    (users_home / ".kube").symlink_to(tmp_path)
+    assert get(agent, "--merge").exit_code == 0
+    assert (tmp_path / "config").stat().st_uid == 0
+
+
+def test_a_root_shell_from_sudo_keeps_roots_file(users_home: Path, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("SUDO_COMMAND", "/bin/bash")
+    assert default_file() == tmp_path / "root/.kube/config"
+
+
+def test_under_sudo_a_laptops_kubeconfig_starts_the_callers_own_bridge(users_home: Path, monkeypatch) -> None:
+    file = users_home / "kairos.yaml"
+    file.write_text(Network.new(1).cloud_config())
+    monkeypatch.setattr("kairos_app.cli.kubectl.exec_entry.cluster_of", lambda _: Cluster("kairos", file))
+    status = {"me": {"kind": "operator"}, "cluster_id": "kairos-1"}
+    merged = yaml.safe_load(with_users_exec_entry(KUBECONFIG, status, SudoUser.find()))
+    assert merged["clusters"][0]["cluster"]["server"] == f"https://127.0.0.1:{balancer_port('kairos-1')}"
+    assert merged["users"][0]["user"]["exec"]["args"][-2:] == ["credential", "--cluster=kairos"]
+    in_the_lan = KUBECONFIG.replace("10.1.0.7", "192.168.1.7")
+    assert with_users_exec_entry(in_the_lan, status, SudoUser.find()) == in_the_lan
 
 
 def test_the_merge_option_adds_the_cluster_to_the_kubectl_config_file(agent: ServedNode, tmp_path: Path) -> None:

@@ -47,4 +47,5 @@ ACTIONS = (
     DashboardAction("revoke", "revoke", (_NODE,), has_plan=True, checks_plan=True, needs_key=True),
     DashboardAction("admit", "admit", (_NODE,), needs_key=True, follow=follow_admission),
     DashboardAction("set-role", "role set", (_NODE, _ROLE), has_plan=True, follow=follow_role),
+    DashboardAction("kubeconfig", "get-kubeconfig", is_read_only=True),
 )

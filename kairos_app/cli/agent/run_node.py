@@ -36,6 +36,7 @@ class Listening:
         self.run_dir = run_dir
         self.idle_limit: int | None = None  # only for a bridge that was started on demand; see `IdleTimer`
         self.files_directory: Path | None = None  # where the API stores uploads, if not in the state directory
+        self.user: int | None = None  # only for a bridge whose socket belongs to the user of sudo
         self.files_digest = ""  # only for an agent; see `started_files`
         if tcp and tcp.startswith(":") and tcp[1:].isdecimal():
             tcp = f"0.0.0.0{tcp}"  # noqa: S104 - requested; beyond loopback each request needs the token
@@ -73,7 +74,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     _warn(*jobs_hidden_from_laptops(node.parts.jobs, plugins))
     show_names_in_logs(node.driver.replica.names.insert)
     tcp = (listening.tcp.host, listening.tcp.port) if listening.tcp else None
-    listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token")
+    listen = Listen(listening.run_dir / "api.sock", tcp, listening.run_dir / "api.token", user=listening.user)
     _share_paths(node, listening)
     requests: set[str] = set()
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 from kairos_app.api.client import ApiClient
 from kairos_app.api.status import StatusDocument
 from kairos_core.errors import ControlError, KairosError
-from kairos_core.system import IS_LINUX
+from kairos_core.system import IS_LINUX, is_root
 
 if TYPE_CHECKING:
     from kairos_core.config import Config
@@ -49,9 +49,12 @@ class LocalAgent:
         if not IS_LINUX:
             return None
         try:
-            return cls(ApiClient(f"unix://{AGENT_SOCKET}", {}).status())
+            status = ApiClient(f"unix://{AGENT_SOCKET}", {}).status()
         except ControlError:
-            return cls(None) if has_agent_identity() else None
+            status = None
+        if status and (is_root() or status["me"]["kind"] == "node"):  # a user may reach their `sudo kairos bridge`
+            return cls(status)
+        return cls(None) if has_agent_identity() else None
 
     def bridge_flags(self, p2p: Mapping[str, Any], sections: Collection[str]) -> dict[str, Any]:
         """Return the settings for `kairos bridge`, with a name, ports and an interface that differ from the agent's."""

@@ -4,22 +4,23 @@ client-go skips that entry if the user also has a certificate, so the certificat
 client-go, plugin/pkg/client/auth/exec/exec.go.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys
 import time
 from base64 import b64decode
 from contextlib import suppress
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 from kairos_app.api.clusters import Cluster, cache_directory, cluster_of
 from kairos_app.api.status import StatusDocument
 from kairos_app.credential_shortcut import API_VERSION
 from kairos_core.errors import ConfigError
 from kairos_sdk.system.variables import variables_to_save
+lazy from kairos_app.cli.kubectl.sudo_user import SudoUser
 
 RETRY_RENEWAL = 3600.0
 """Seconds between two attempts to replace a certificate that is in the last third of its life."""
@@ -40,13 +41,47 @@ def with_exec_entry(kubeconfig: str, status: StatusDocument) -> str:
 
     The kubeconfig is returned unchanged if it is an agent's, or if this user has no file for the cluster.
     """
-    from kairos_app.install.executable import running_program
-    from kairos_app.kubeconfig.rewrite import format_yaml, of_the_engine, parse
-
-    cluster = cluster_of(status) if status["me"]["kind"] == "operator" else None
+    cluster = _cluster_of_bridge(status)
     if cluster is None:
         return kubeconfig
     save_credential(cluster, kubeconfig)
+    return _with_entry(kubeconfig, cluster)
+
+
+def with_users_exec_entry(kubeconfig: str, status: StatusDocument, user: SudoUser) -> str:
+    """Like `with_exec_entry`, but for the user of sudo, whose own bridge fetches the credential. Raises KairosError.
+
+    That bridge has no tunnel, so its local port replaces a master's address in the VPN.
+    """
+    from kairos_app.doctor.config_summary import summarize_config
+    from kairos_app.kubeconfig.api_servers import balancer_port
+    from kairos_app.kubeconfig.rewrite import format_yaml, parse
+    from kairos_core.host.files import read_documents
+
+    cluster = _cluster_of_bridge(status)
+    if cluster is None or not user.owns(cluster.file) or not status["cluster_id"]:
+        return kubeconfig
+    subnet = summarize_config(read_documents([cluster.file])).vpn_subnet
+    config = parse(kubeconfig)
+    entry = config["clusters"][0]["cluster"]
+    try:
+        server = ip_address(urlsplit(entry["server"]).hostname or "")
+    except ValueError:  # the name of an external load balancer
+        return kubeconfig
+    if not (server.is_loopback or (subnet and server in subnet)):
+        return kubeconfig
+    entry["server"] = f"https://127.0.0.1:{balancer_port(status['cluster_id'])}"
+    return _with_entry(format_yaml(config), cluster)
+
+
+def _cluster_of_bridge(status: StatusDocument) -> Cluster | None:
+    return cluster_of(status) if status["me"]["kind"] == "operator" else None
+
+
+def _with_entry(kubeconfig: str, cluster: Cluster) -> str:
+    from kairos_app.install.executable import running_program
+    from kairos_app.kubeconfig.rewrite import format_yaml, of_the_engine, parse
+
     program, *arguments = running_program(os.path.abspath(sys.argv[0]), sys.executable)
     entry = {
         "apiVersion": API_VERSION,

@@ -25,7 +25,7 @@ PAUSE = 50.0
 
 _WITHOUT_KIND = """
     cannot-close-connections cloud-config-rejected cluster-not-found configuration-warning
-    dht-unreachable double-nat elastic-ip-differs elastic-ip-interface-differs elastic-ip-outside guest-moved
+    dht-unreachable double-nat elastic-ip-differs elastic-ip-interface-differs guest-moved
     kubernetes-stopped masters-far-apart members-unreachable more-volume-restores mtu-too-small-for-ipv6
     names-conflict no-common-ip-version not-elected path-relayed pending-approval pods-through-flannel
     port-mapping-refused relay-needs-linux revoked secrets-not-encrypted sites-unnamed stage-running symmetric-nat

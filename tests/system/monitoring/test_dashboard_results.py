@@ -207,8 +207,7 @@ async def test_a_phone_is_added_without_root_and_keeps_its_name_and_key(owner: O
 async def test_each_kubeconfig_says_where_it_works_and_a_used_link_says_so(owner: Owner) -> None:
     operator, page = owner.operator, owner.operator.page
     await owner.start_cluster(1)
-    await owner.laptop.sh("kairos get-kubeconfig")  # a new bridge gets it only by a signed order
-    await operator.click("Kubeconfig")
+    await operator.click("Kubeconfig")  # a new bridge gets it only by a signed order
     await operator.sees("only on laptop.*stops ten minutes after its last use", "#dialog .hint")
     await operator.sees("only on a machine that is in the VPN, and only while", "#dialog .hint")
     await operator.inspect("kubeconfig")

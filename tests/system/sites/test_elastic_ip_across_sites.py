@@ -6,6 +6,7 @@ import pytest
 import yaml
 
 from kairos_testing.agents import Agent, install_engine, until
+from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import ForkServer, Lab
 from kairos_testing.lab.internet import Internet
 from kairos_testing.sites import Laptop, default_token, minimal_config, until_ready
@@ -51,10 +52,10 @@ async def test_a_worker_and_a_laptop_elsewhere_use_the_vpn_and_a_master_is_told_
         assert not has_finding(await until_ready([far]))
 
         at_home = Laptop(await home.add("at-home"), token)
-        assert await server_of(at_home) == f"https://{ELASTIC_IP}:6443"
+        assert (await server_of(at_home)).startswith("https://127.0.0.1:")
         assert await server_of(at_home, "--direct") == f"https://{ELASTIC_IP}:6443"  # for a machine without the VPN
-        elsewhere = Laptop(await away.add("elsewhere"), token)
-        assert (await server_of(elsewhere)).startswith("https://127.0.0.1:")
-        await elsewhere.run("kairos", "get-kubeconfig", "--merge")
-        nodes = json.loads((await elsewhere.run("k3s", "kubectl", "get", "nodes", "--output=json")).stdout)["items"]
+        await at_home.run("kairos", "get-kubeconfig", "--merge")
+        await away.plug(at_home.machine)
+        listed = await eventually(lambda: at_home.run("k3s", "kubectl", "get", "nodes", "--output=json"), TIMEOUT)
+        nodes = json.loads(listed.stdout)["items"]
         assert sorted(each["metadata"]["name"] for each in nodes) == ["far", "master"]

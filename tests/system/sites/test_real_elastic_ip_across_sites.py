@@ -63,9 +63,9 @@ async def test_a_worker_and_a_laptop_at_another_site_use_the_vpn_instead_of_the_
             assert ELASTIC_IP not in await workload.kubectl.run("get", "nodes", "--output=wide")
 
             pod = (await workload.pods())[worker.name]
-            for site, name, server in ((home, "at-home", f"{ELASTIC_IP}:6443"), (away, "elsewhere", "127.0.0.1:")):
+            for site, name in ((home, "at-home"), (away, "elsewhere")):
                 laptop = Laptop(await site.add(name), token)
                 distribution.install_kubectl(laptop.machine)
-                assert (await connect(laptop)).startswith(f"https://{server}")
+                assert (await connect(laptop)).startswith("https://127.0.0.1:")
                 page = await laptop.run("kubectl", "exec", pod.name, "--", "cat", "/www/index.html")
                 assert page.stdout.split()[-1] == worker.name

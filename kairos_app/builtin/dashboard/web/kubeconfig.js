@@ -1,5 +1,5 @@
 // The dialog that downloads a kubeconfig, and says where and for how long each kind works.
-import { text } from "./api.js";
+import { get, stream, text } from "./api.js";
 import { SIGN_IN } from "./connection.js";
 import { attempt, button, buttons, command, hint, needsSignature, open, save } from "./dialog.js";
 import { h } from "./dom.js";
@@ -11,8 +11,20 @@ const NEEDS_SIGN_IN = "This network has an operator key, so the API token is not
 
 const serverOf = (config) => config.match(/server: (\S+)/)?.[1];
 
+/** A new bridge has no kubeconfig until its command has asked the masters. Resolves to null if the user closes the dialog. */
+async function askMasters(error) {
+  if (error.code !== "no_kubeconfig" || !(await get("actions")).available) throw error;
+  const signal = open("Kubeconfig", h("p", { role: "status" }, "Asking the masters…"));
+  try {
+    for await (const event of stream("actions/kubeconfig", signal, {})) if ("exit" in event) break;
+  } catch (failure) {
+    if (!signal.aborted) throw failure;
+  }
+  return signal.aborted ? null : text("kubeconfig");
+}
+
 export const openKubeconfig = () => attempt(async () => {
-  const config = await text("kubeconfig").catch(async (error) => {
+  const config = await text("kubeconfig").catch(askMasters).catch(async (error) => {
     if (error.code === "sign_in" || (error.status === 401 && await needsSignature())) return void open("Sign in first", h("p", null, NEEDS_SIGN_IN), command(SIGN_IN));
     if (error.code !== "no_kubeconfig") throw error;
     open("No kubeconfig here yet", h("p", null, sentence(error.message)), error.command && command(error.command));
