@@ -5,7 +5,6 @@ Source: k3s, pkg/deploy/stage.go, pkg/deploy/controller.go and pkg/agent/contain
 
 import re
 from collections.abc import Iterator
-from pathlib import PurePosixPath
 
 import yaml
 
@@ -82,19 +81,21 @@ def _problem(file: MachineFile, config: CloudConfig) -> str:
 
 
 def _manifest_problem(file: MachineFile, relative: str, config: CloudConfig) -> str:
-    path = PurePosixPath(relative)
     if packaged := _PACKAGED.fullmatch(relative):
         return f"is k3s' own file, so your copy would not last. {_instead_of(packaged['name'] or 'metrics-server')}"
     if config.kubevip.enabled and relative in _OF_KUBE_VIP:
         return "is written by Kairos for the elastic IP. Use kubevip.config or kubevip.manifest_url"
-    if path.suffix == ".skip":
+    *directories, name = relative.split("/")
+    stem, _, suffix = name.rpartition(".")
+    if suffix == "skip":
         return ""
-    if path.name.startswith(".") or path.suffix.lower() not in _SUFFIXES:
+    if name.startswith(".") or not name.lower().endswith(_SUFFIXES):
         return "is ignored by k3s. Give it a name that ends with .yaml, .yml or .json, and does not begin with a dot"
-    disabled = flag_values(config.k3s.args, "disable")
-    if name := next((each for each in (path.stem, *map(str, path.parents)) if each in disabled), ""):
-        return f"is deleted by k3s, because k3s.args has --disable={name}. Choose another name"
-    return "" if path.suffix.lower() == ".json" else _syntax_problem(file.text)
+    parents = ["/".join(directories[: depth + 1]) for depth in range(len(directories))]
+    for disabled in flag_values(config.k3s.args, "disable"):
+        if disabled in (stem, *parents):
+            return f"is deleted by k3s, because k3s.args has --disable={disabled}. Choose another name"
+    return "" if suffix.lower() == "json" else _syntax_problem(file.text)
 
 
 def _instead_of(component: str) -> str:

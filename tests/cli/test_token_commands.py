@@ -48,15 +48,14 @@ def test_on_a_terminal_generate_token_leads_on_while_a_script_gets_only_the_toke
     printed, advice = run_on_a_terminal("generate-token")
     [token] = printed.splitlines()
     file = textwrap.dedent(advice.split("\n\n")[1]).replace("TOKEN", token)
-    assert yaml.safe_load(file) == {"p2p": {"network_token": token}, "k3s": {"install": {"channel": "stable"}}}
+    assert yaml.safe_load(file) == {"p2p": {"network_token": token}}
     assert "sudo kairos install" in advice
 
 
-def test_on_a_terminal_create_config_shows_the_line_that_adds_a_source_of_k3s() -> None:
+def test_on_a_terminal_create_config_names_the_next_step() -> None:
     printed, advice = run_on_a_terminal("create-config", "--no-operator-key")
     assert "sudo kairos install" in advice
-    line = advice.splitlines()[0].partition("the line: ")[2]
-    assert yaml.safe_load(printed + line)["k3s"] == {"install": {"channel": "stable"}}
+    assert list(yaml.safe_load(printed)) == ["p2p"]
 
 
 def test_each_generated_token_is_different() -> None:

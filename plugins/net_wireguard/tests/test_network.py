@@ -17,6 +17,7 @@ from kairos_core import Address, NetworkError, PodNetworks, Severity, VpnSetting
 from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.net.vpn_settings import MAX_ROUTES
 from kairos_sdk.overlay import local_pods
+from kairos_sdk.overlay.attachment import ports_to_try
 from kairos_sdk.overlay.lan import Lan
 from kairos_sdk.overlay.subnets import MAX_ACCEPTED
 from kairos_testing.networks import FakeNetworkHost, SharedLedger
@@ -54,6 +55,14 @@ def other(ledger: SharedLedger, number: int = 2, **more: Any) -> FakeNetworkHost
     key = host.identity.exchange_key("vpn").public_key().public_bytes_raw()
     host.publish("vpn", {"key": key, "records": 2, "port": 4000, "hosts": [f"192.0.2.{number}"], "ipv6": True, **more})
     return host
+
+
+def test_a_node_prefers_its_previous_port_and_then_the_usual_one(ledger: SharedLedger, tmp_path: Path) -> None:
+    host = ledger.host(1, directory=tmp_path)
+    assert ports_to_try(host, VpnSettings()) == (7376, 0)
+    host.publish("vpn", {"key": b"", "last_port": 4711})
+    assert ports_to_try(host, VpnSettings()) == (4711, 7376, 0)
+    assert ports_to_try(host, VpnSettings(port=7400)) == (7400,)
 
 
 async def test_the_published_key_address_and_port_match_the_interface(
