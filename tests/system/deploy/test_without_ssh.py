@@ -16,6 +16,7 @@ import pytest
 import yaml
 from kairos_deploy.installer.contents import DAY, pack_installer, read_cluster
 
+from kairos_testing.agents import Agent, until
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError, Machine, Output
@@ -38,6 +39,10 @@ _FIREWALL = """\
 add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }
 add rule inet own in iif lo accept; add rule inet own in ct state established,related accept
 add rule inet own in meta l4proto ipv6-icmp accept
+"""
+
+_CUT_OFF = """\
+add table inet cut; add chain inet cut in { type filter hook input priority 0; }; add rule inet cut in iif eth0 drop
 """
 
 _SUDOERS = """\
@@ -250,17 +255,14 @@ async def test_an_installer_harms_no_machine_and_years_later_starts_no_second_cl
     assert (await type_on(first, steps.install, OPEN_FIREWALL, "y")).code == 0
     await site.sh(steps.connect)
 
-    await first.run("systemctl", "stop", "kairos")
+    for member in (first, site.laptop):  # the laptop's bridge would tell of the cluster too
+        await member.run("nft", _CUT_OFF)
     await copy_to(late, await asyncio.to_thread(years_later, site))
     assert "only joins the cluster" in (await type_on(late, steps.install)).stdout
 
-    async def waits_for_the_cluster() -> None:
-        said = (await type_on(late, "sudo kairos status --json")).stdout
-        if "waiting for the existing cluster" not in said:
-            raise LabError(said)
-
-    await eventually(waits_for_the_cluster, TIMEOUT)
-    await first.run("systemctl", "start", "kairos")
+    await until([Agent(late)], lambda seen: "for the existing cluster" in seen[0]["me"]["message"], 120, "it waits")
+    for member in (first, site.laptop):
+        await member.run("nft", "delete table inet cut")
     await wait_for_nodes(site, NAMES[:2])
 
     await site.sh("kairos init --installer later.sh")
