@@ -58,6 +58,17 @@ def left_error(mark: Path) -> LeftError:
     return LeftError("this machine has left its network. To rejoin, run: kairos join.", "kairos join")
 
 
+def copy_error() -> AgentError:
+    """Return the error for a machine that stays out of its network, because its disk is a copy."""
+    erase = "kairos uninstall --purge && kairos install"
+    return AgentError(
+        "this machine's disk is a copy of another machine's, which was running. So Kubernetes is stopped here, and its "
+        f"data is kept. To erase that data, and join as a new machine, run: {erase}. To use this machine instead of "
+        "the original, without the changes since the copy, switch the original off permanently, and run: kairos join",
+        erase,
+    )
+
+
 def no_cluster_error() -> AgentError:
     """Return the error for a computer without an agent or a cluster."""
     if missing := next(iter(all_clusters().values()), None):

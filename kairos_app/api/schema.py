@@ -117,6 +117,7 @@ class StatusShape:
     searching: str
     has_external_datastore: bool
     is_engine_settled: bool
+    was_never_ready: bool
 
 
 @shape(title="Entry")

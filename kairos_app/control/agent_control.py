@@ -81,6 +81,7 @@ class AgentControl(Control):
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.failover.run())
             if self._node.kind == "node":
+                await self._node.clone_detection.is_certain.wait()
                 tasks.create_task(await_inheritance(self._node))
                 tasks.create_task(publish_findings(self._report, self._node.job_host))
 

@@ -35,7 +35,6 @@ def guests_of(driver: GossipDriver, peer: PeerId) -> dict[str, guests.Guest]:
 
 async def await_inheritance(node: Node) -> None:
     """Wait until this node has replaced a dead machine, then take over that machine's guests."""
-    await node.clone_detection.is_certain.wait()
     async for _ in node.driver.changes():
         view = node.reconciler.view
         actions = node.reconciler.actions

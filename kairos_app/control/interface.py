@@ -102,6 +102,7 @@ class NodeStatus:
     searching: str = ""  # why this machine expects to reach a cluster soon, or ""
     has_external_datastore: bool = False  # the cluster's objects are in a database
     is_engine_settled: bool = False  # Kubernetes has tried this agent's configuration
+    was_never_ready: bool = False  # a cluster was elected, but none of its masters has ever been ready
 
 
 class NotGrantedError(ControlError):

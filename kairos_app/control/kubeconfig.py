@@ -14,6 +14,7 @@ from kairos_core.agent.agent import Node
 from kairos_core.cluster.generations.fencing import DISPUTED, is_disputed
 from kairos_core.cluster.generations.unused import Use
 from kairos_core.cluster.masters import roles
+from kairos_core.cluster.masters.role_authorization import is_served
 from kairos_core.cluster.view import MAX_SENTENCE, View
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.model import API_PORT, PeerId, Role
@@ -35,6 +36,11 @@ def admin_kubeconfig(node: Node, failover: Failover | None) -> str:
         raise ControlError(f"this machine has not reached the cluster: {reason}. See: kairos doctor")
     if decision is None and node.kind == "operator" and view.alive <= {view.me}:
         raise ControlError("this bridge has not reached any node yet. See: kairos doctor")
+    if decision is None and (votes := _fewer_votes(node, view)):
+        raise ControlError(
+            f"a master is ready, but its election has too few votes for this bridge: {votes} of "
+            f"{node.reconciler.spec.rules.quorum}. Give the bridge the machines' file, with their p2p.minimum_nodes"
+        )
     if decision is None:
         reason = _reason_of_nodes(view) if node.kind == "operator" else actions.message or actions.phase
         raise ControlError(f"there is no cluster yet: {reason}. See: kairos status")
@@ -102,6 +108,13 @@ def _why_no_kubeconfig(node: Node, view: View, masters: list[PeerId]) -> str:
     if view.alive.isdisjoint(masters):
         return "no master is online to share the kubeconfig with this node. See: kairos status"
     return NOT_SHARED_YET
+
+
+def _fewer_votes(node: Node, view: View) -> int:
+    """Return the number of voters if a master serves, although they are too few for this bridge. Otherwise 0."""
+    voters = len(view.members())
+    is_too_few = node.kind == "operator" and voters < node.reconciler.spec.rules.quorum
+    return voters if is_too_few and view.claims and is_served(view, None) else 0
 
 
 def _reason_of_nodes(view: View) -> str:

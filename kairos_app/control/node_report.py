@@ -136,6 +136,7 @@ class NodeReport:
             searching=self._reconciler.search_reason,
             has_external_datastore=facts.situation.has_external_datastore,
             is_engine_settled=bool(restarts and restarts.is_settled),
+            was_never_ready=facts.situation.was_never_ready,
         )
 
     def machines(self) -> Sequence[MachineStatus]:

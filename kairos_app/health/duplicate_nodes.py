@@ -22,10 +22,10 @@ def examine_copies(view: View) -> Iterator[Finding]:
     """Yield a finding for each live node whose identity is used by two machines."""
     for node in sorted(view.nodes.values(), key=lambda node: (node.name, node.peer)):
         if node.twin and node.peer in view.alive:
-            message = (
-                f"{_place(node)} and {node.twin} have the same identity ({node.peer.short}): the disk of one is a "
-                "copy of the other's. They share an address, and each gets a part of the packets"
-            )
+            effect = "one disk is a copy of the other. They share an address, and each gets a part of the packets"
+            if node.twin_waits:
+                effect = "the disk of the second is a copy. It stays out of the cluster, and keeps its data"
+            message = f"{_place(node)} and {node.twin} have the same identity ({node.peer.short}): {effect}"
             yield Finding(
                 "identity",
                 Severity.WRONG,

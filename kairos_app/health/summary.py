@@ -34,8 +34,6 @@ LIST_OF_MASTERS = "list of masters"
 OUTAGES = "outages"
 """The `check` name for the problems of users' applications. The cluster works, so they do not change the summary."""
 
-_NO_MASTER = ", so the cluster has no master: running pods continue, but no new ones can start"
-
 LOOK_AT_CABLE = "check its cable or Wi-Fi first; if that works, check the other machines"
 LOOK_AT_POWER = "check the power and network of the machines, and the cable or Wi-Fi of this one"
 WATCH = Command("kairos status --watch")
@@ -112,8 +110,15 @@ def _without_master(it: Situation, problems: Sequence[Finding]) -> Finding:
     if causes := [each for each in problems if _concerns_master(it, each)]:
         cause = _most_fundamental(causes)
         return replace(cause, message=f"{cause.message.rstrip('.')}; the cluster has no master")
-    message = f"{it.names_of(it.masters)} {_is_or_are(len(it.masters))} not ready yet{_NO_MASTER}"
+    message = f"{it.names_of(it.masters)} {_is_or_are(len(it.masters))} not ready yet{_no_master(it)}"
     return Finding(NETWORK, Severity.NOTE, message, Command("kairos doctor"), code="machines-starting")
+
+
+def _no_master(it: Situation) -> str:
+    """Return the end of a sentence that says why no master serves."""
+    if it.was_never_ready:
+        return ", and the cluster has never had a ready master"
+    return ", so the cluster has no master: running pods continue, but no new ones can start"
 
 
 def _concerns_master(it: Situation, problem: Finding) -> bool:
@@ -243,7 +248,7 @@ def _effect_of_silence(it: Situation) -> str:
     if it.is_in_maintenance(it.silent):
         return " during a planned restart"
     if it.lacks_master and (it.masters & it.silent or not it.masters):
-        return _NO_MASTER
+        return _no_master(it)
     online = len(it.nodes - it.silent)
     if not online:
         return ""
@@ -292,7 +297,7 @@ def _progress(it: Situation) -> Finding:
     leaving = groups[MachineState.LEAVING]
     unserved = groups[MachineState.NO_MASTER]
     unready = it.nodes - groups[MachineState.READY] - stopped - leaving - unserved
-    effect = _NO_MASTER if unserved and not it.is_in_maintenance(it.masters) else ""
+    effect = _no_master(it) if unserved and not it.is_in_maintenance(it.masters) else ""
     are_masters_stopped = bool(it.masters) and it.masters <= stopped  # then the others only wait for them
     if unready and not are_masters_stopped:
         message = _describe_unready(it, unready)
@@ -314,7 +319,7 @@ def _stopped(it: Situation, machines: Collection[PeerId]) -> Finding:
     names = it.names_of(machines)
     message = f"Kubernetes was stopped on {names}"
     if it.lacks_master:
-        message += _NO_MASTER
+        message += _no_master(it)
     remedy = Remedy(f"on {names}: ", Command("kairos engine start"))
     return Finding(NETWORK, Severity.NOTE, message, remedy, code="machines-stopped")
 

@@ -13,10 +13,7 @@ from kairos_app.health.cluster_checks import configuration_advice
 from kairos_app.install.agent_config import agent_config
 from kairos_core.model import Command, Finding, Remedy, Severity
 from kairos_core.registry.registry import load_plugins
-from kairos_sdk.findings import PREDICTIVE_NOTES
-
-_NOTES = PREDICTIVE_NOTES | {"k3s-source-empty"}
-"""`kairos deploy` omits that note, because it fills the source after its checks."""
+from kairos_sdk.findings import FIRST_START_NOTES
 
 _HARMLESS = frozenset(("nft-missing", "secrets-readable"))
 """The problems despite which a cluster forms. Kubernetes may also bring `nft` with it."""
@@ -63,5 +60,5 @@ def obstacles_among(findings: Iterable[Finding]) -> Iterator[Finding]:
         if each.code in _MAY_COME_FROM_CLUSTER:
             exception = ". Nothing is needed if this machine joins a cluster that keeps a copy of it"
             yield replace(each, remedy=Remedy(Remedy.of(each), exception))
-        elif each.code in _NOTES or (each.verdict is Severity.WRONG and each.code not in _HARMLESS):
+        elif each.code in FIRST_START_NOTES or (each.verdict is Severity.WRONG and each.code not in _HARMLESS):
             yield each

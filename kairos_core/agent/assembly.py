@@ -351,6 +351,7 @@ def make_spec(config: Config, keyring: Keyring, durable: DurableState, kind: str
         patience=p2p.auto.ha.replace_after,
         awaits_restore=token.kairos is not None and token.kairos.awaits_restore,
         uses_vpn=runs_over_overlay(config),
+        infers_quorum=kind != "node" and not (token.kairos and token.kairos.quorum) and operator_of(p2p) is None,
     )
 
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.agent.assembly import operator_of
+from kairos_core.agent.held_copy import CopyMark
 from kairos_core.agent.state_directory import has_left, saved_elections
 from kairos_core.cluster.durable_state import DurableState
 from kairos_core.cluster.election.paxos import Decision
@@ -63,7 +64,7 @@ def served_clusters(state: Path, config: Config | None, plugins: PluginRegistry)
     Raises KairosError if the files cannot tell.
     """
     try:
-        if not state.is_dir() or has_left(state):
+        if not state.is_dir() or has_left(state) or CopyMark(state).exists():
             return []
         elections = saved_elections(state)
     except OSError as error:

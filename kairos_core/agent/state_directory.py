@@ -360,6 +360,7 @@ def _encode(durable: DurableState) -> dict[str, Any]:
         "uptime": [uptime.cluster_id, uptime.seconds, uptime.created] if uptime else None,
         "verdicts": durable.verdicts,
         "used": durable.used,
+        "never_ready": durable.never_ready,
         "past": list(durable.past),
         "leaving": durable.leaving.value,
         "max_round": ballots.max_round,
@@ -402,6 +403,7 @@ def _decode(document: Mapping[str, Any]) -> DurableState:
         uptime=_decode_uptime(*uptime) if (uptime := document.get("uptime")) else None,
         verdicts=decode_verdicts(document.get("verdicts", ())),
         used=str(document.get("used", "")),
+        never_ready=str(document.get("never_ready", "")),
     )
 
 

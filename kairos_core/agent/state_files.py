@@ -38,6 +38,7 @@ _FILES = (
     f"election-{_HEX * 4}*-*.json",
     f"voter-{_HEX * 4}*-*",
     "machine",
+    "copied-from",
     "lan-address",
     "leased-address",
     "failed-plugins",

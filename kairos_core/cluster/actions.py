@@ -44,6 +44,8 @@ class Spec:
     """Whether the first generation has no cluster of its own. See `Terms.awaits_restore`."""
     uses_vpn: bool = False
     """Whether Kubernetes runs over the VPN."""
+    infers_quorum: bool = False
+    """Whether this is a bridge that cannot know the quorum, and may trust every member. See `rounds.bridge_quorum`."""
 
 
 @dataclass(frozen=True, slots=True)

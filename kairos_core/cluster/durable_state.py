@@ -51,6 +51,7 @@ class DurableState:
     uptime: Uptime | None = None  # of the cluster in `runs`
     verdicts: tuple[Verdict, ...] = ()  # on the clusters that have met in this network
     used: str = ""  # on a master: its cluster, once that is known to be in use
+    never_ready: str = ""  # its cluster, until a master may have been ready; see `generations.first_start`
 
     @classmethod
     def after_loss(cls, incarnation: str) -> DurableState:

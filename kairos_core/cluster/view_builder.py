@@ -189,7 +189,7 @@ class ViewBuilder:
         mandate = electorate.mandate
         if mandate is None or not mandate.histories.orders:
             return None
-        claimed = {decision.cluster_id for peer, (decision, _, _) in self._last_claims(mandate).items() if peer != me}
+        claimed = {decision.cluster_id for peer, (decision, *_) in self._last_claims(mandate).items() if peer != me}
         return mandate.histories.position(electorate.cluster, claimed, is_running=electorate.is_running)
 
     def _last_claims(self, mandate: OrderedState) -> dict[PeerId, Claim]:
@@ -207,11 +207,11 @@ class ViewBuilder:
         ours = (self._position.cluster or electorate.cluster) if self._position else None
         if mandate is None or ours is None or self._generation > mandate.histories.last_generation:
             return claims
-        for peer, (decision, *rest) in self._last_claims(mandate).items():
+        for peer, (decision, age, verdicts, never_ready) in self._last_claims(mandate).items():
             if decision.generation != self._generation and decision.cluster_id != ours.cluster_id:
                 latest = mandate.histories.follow(decision)
                 if latest.cluster_id != ours.cluster_id:
-                    claims[peer] = (latest, *rest)
+                    claims[peer] = (latest, age, verdicts, never_ready)
         return claims
 
     def _latest(self, least: int, electorate: Electorate) -> int:
@@ -284,9 +284,10 @@ class ViewBuilder:
             proposals=tables[buckets.PROPOSALS],
             servers=tuple(servers[place] for place in sorted(servers)),
             position=self._position,
-            claims={peer: decision for peer, (decision, _, _) in claims.items()},
-            ages={peer: age for peer, (_, age, _) in claims.items() if age},
-            verdicts={peer: verdicts for peer, (_, _, verdicts) in claims.items() if verdicts},
+            claims={peer: decision for peer, (decision, *_) in claims.items()},
+            ages={peer: age for peer, (_, age, *_) in claims.items() if age},
+            verdicts={peer: verdicts for peer, (_, _, verdicts, _) in claims.items() if verdicts},
+            never_ready=frozenset(peer for peer, (*_, never_ready) in claims.items() if never_ready),
             assignments={place: ha for place, (ha, _, _) in assigned.items()},
             epochs={place: epoch for place, (_, epoch, _) in assigned.items()},
             expelled={place: expelled for place, (_, _, expelled) in assigned.items() if expelled},

@@ -7,6 +7,7 @@ from ipaddress import ip_network
 from typing import Any
 
 from kairos_core.cluster.election.paxos import Ballot, Decision, VoterRegister
+from kairos_core.cluster.fitness import Fitness
 from kairos_core.cluster.generations.age import Age
 from kairos_core.cluster.generations.histories import decode_cluster_ids
 from kairos_core.cluster.generations.verdicts import Verdict, decode_verdicts
@@ -28,7 +29,8 @@ from kairos_core.model import API_PORT, PeerId, Role
 
 Row = tuple[Any, Any]
 
-Claim = tuple[Decision, Age | None, tuple[Verdict, ...]]
+Claim = tuple[Decision, Age | None, tuple[Verdict, ...], bool]
+"""A node's cluster, the age of that cluster, the verdicts, and whether it has never been ready."""
 
 MAX_NAME = 253
 """Maximum characters read from a name: the length limit of DNS names (RFC 1123), and so of node names."""
@@ -82,9 +84,18 @@ def _read_node(entry: Entry, election: str) -> Row | None:
     if not isinstance(seal_key, bytes) or not is_exchange_key(seal_key):
         return None
     role = Role(wish) if wish else None
-    wants_kubeconfig = content.get("wants_kubeconfig") is True
+    fitness = Fitness.decode(content["fitness"]) if isinstance(content.get("fitness"), dict) else None
+    if role is Role.WORKER and fitness is not None:
+        role = None  # not from its configuration; see `Reconciler.introduce`
     node = NodeEntry(
-        entry.author, wish=role, seal_key=seal_key, addresses=addresses, wants_kubeconfig=wants_kubeconfig, **texts
+        entry.author,
+        wish=role,
+        seal_key=seal_key,
+        addresses=addresses,
+        wants_kubeconfig=content.get("wants_kubeconfig") is True,
+        twin_waits=content.get("twin_waits") is True,
+        fitness=fitness,
+        **texts,
     )
     return entry.author, node
 
@@ -129,7 +140,8 @@ def _read_claim(entry: Entry, election: str) -> Row | None:
     if not _is_of(entry, f"{election.rpartition('/')[0]}/{decision.generation}"):
         return None
     age = Age.decode(content["age"]) if "age" in content else None
-    return (decision.generation, entry.author), (decision, age, decode_verdicts(content.get("verdicts", ())))
+    verdicts = decode_verdicts(content.get("verdicts", ()))
+    return (decision.generation, entry.author), (decision, age, verdicts, content.get("never_ready") is True)
 
 
 def _read_server(entry: Entry, _: str) -> Row | None:

@@ -327,6 +327,11 @@ class Gossip:
         self._use_keys(unix_now)
         self._introducer.hail(address)
 
+    def push(self, entry: Entry, address: Address, unix_now: float) -> None:
+        """Send one small entry to an address."""
+        self._use_keys(unix_now)
+        self._send(Push((entry.raw,)), address)
+
     def send_echo(self, request: EchoRequest, unix_now: float) -> int:
         """Send a ping for `kairos ping`, and return its nonce. After a timeout, the caller deletes it from `echoes`."""
         self._use_keys(unix_now)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.generations import first_start
 from kairos_core.cluster.masters import master_departure, master_replacement, roles
 from kairos_core.cluster.masters.master_departure import Obstacle
 from kairos_core.health.situation import Situation
@@ -20,6 +22,13 @@ def why_needed(it: Situation, peer: PeerId, *, has_etcd: bool, at_once: bool = F
     obstacle = master_departure.obstacle(view, decision, peer, has_etcd=has_etcd, at_once=at_once)
     if obstacle is None:
         return ""
+    if it.was_never_ready:
+        return first_start.refusal(it.name_of(decision.init))
+    return _explain(it, decision, peer, obstacle, has_etcd=has_etcd)
+
+
+def _explain(it: Situation, decision: Decision, peer: PeerId, obstacle: Obstacle, *, has_etcd: bool) -> str:
+    view = it.view
     name = it.name_of(peer)
     if obstacle is Obstacle.ONLY_MASTER:
         advice = (
@@ -30,7 +39,7 @@ def why_needed(it: Situation, peer: PeerId, *, has_etcd: bool, at_once: bool = F
         return f"{name} is the only master, so its removal would end the cluster. {advice}"
     if obstacle is Obstacle.OTHERS_LEAVE:
         return f"the master {name} cannot be removed, because all other masters are leaving. See: kairos status"
-    if at_once and not master_departure.obstacle(view, decision, peer, has_etcd=has_etcd):
+    if not master_departure.obstacle(view, decision, peer, has_etcd=has_etcd):  # an orderly removal works
         return f"etcd would have no quorum if the master {name} stopped now. First remove it: kairos node remove {name}"
     problem = "etcd would have no quorum" if obstacle is Obstacle.NO_QUORUM else "no other master is ready"
     unready = it.names_of(it.masters - {peer, *roles.ready_masters(view, decision)} or {peer})

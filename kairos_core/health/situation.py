@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from kairos_core.cluster import datastore
 from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.generations import first_start
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.cluster.masters import roles
 from kairos_core.cluster.view import Report, View
@@ -135,6 +136,11 @@ class Situation:
     def lacks_master(self) -> bool:
         """True if no master has a ready API server. False if no master is known, as in a cluster outside Kairos."""
         return bool(self.decision or self.masters) and not self.serving
+
+    @property
+    def was_never_ready(self) -> bool:
+        """True if a cluster was elected, but is known to have never had a ready master."""
+        return first_start.was_never_ready(self.view, self.decision)
 
     @property
     def silent(self) -> frozenset[PeerId]:

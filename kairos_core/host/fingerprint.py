@@ -68,6 +68,8 @@ class FingerprintFile:
         recorded = self._read()
         self.is_elsewhere = recorded is not None and not recorded.is_like(self.fingerprint)
         """Whether the saved fingerprint differs: the identity is from another machine, or this one was changed."""
+        self.is_at_home = recorded is not None and not self.is_elsewhere and bool(self.fingerprint.cards)
+        """Whether this is certainly the machine that has saved the fingerprint. Its NIC may not be detected yet."""
         self._recorded = recorded
         if recorded is None:
             self.settle()

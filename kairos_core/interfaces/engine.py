@@ -262,6 +262,13 @@ class Engine(ABC):
         """
         return ()
 
+    def datastore_directory(self, plan: NodePlan) -> Path | None:
+        """Return where a master with this plan would keep the cluster's data, or None if unknown. Raises EngineError.
+
+        The election prefers a machine whose disk is fast there. The directory need not exist.
+        """
+        return None
+
     def image_cleanup(self) -> str:
         """Return the shell command with which a user deletes this machine's unused container images, or ""."""
         return ""

@@ -13,6 +13,11 @@ from pathlib import Path
 from kairos_sdk.host.files import read_or_empty
 
 
+def total_memory(root: Path = Path("/")) -> int | None:
+    """Return the bytes of memory that Linux can use, or None if the system does not tell."""
+    return _field(root / "proc/meminfo", "MemTotal")
+
+
 def available_memory(root: Path = Path("/")) -> int | None:
     """Return the bytes that a new child process can use without swapping, or None if the system does not tell.
 

@@ -17,12 +17,24 @@ class Mount(NamedTuple):
     root: PurePosixPath
     point: PurePosixPath
     is_writable: bool
+    kind: str = ""  # such as ext4
+    source: str = ""
+    options: str = ""  # of the file system
 
 
 def mounts_of(pid: str) -> list[Mount]:
     """Return the mounts that a process sees. Raises OSError."""
-    rows = (line.split(b" ") for line in Path(f"/proc/{pid}/mountinfo").read_bytes().split(b"\n") if line)
-    return [Mount(row[2].decode(), _path(row[3]), _path(row[4]), row[5].startswith(b"rw")) for row in rows]
+    return read_mounts(Path(f"/proc/{pid}/mountinfo"))
+
+
+def read_mounts(file: Path) -> list[Mount]:
+    """Return the mounts in a `mountinfo` file. Raises OSError."""
+    mounts = []
+    for line in filter(None, file.read_bytes().split(b"\n")):
+        row = line.split(b" ")
+        file_system = [str(_path(field)) for field in line.partition(b" - ")[2].split(b" ")[:3]]
+        mounts.append(Mount(row[2].decode(), _path(row[3]), _path(row[4]), row[5].startswith(b"rw"), *file_system))
+    return mounts
 
 
 def mounts_below(directory: Path) -> list[Path]:

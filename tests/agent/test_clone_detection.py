@@ -18,6 +18,25 @@ from kairos_core.ledger.buckets import PEERS
 ORIGINAL, OTHER = (Fingerprint("a system", frozenset({f"02:00:00:00:00:0{number}"})) for number in (1, 2))
 
 
+class RunningEngine:
+    """An engine and its service, which the init system has started."""
+
+    def __init__(self) -> None:
+        self.calls: list[str] = []
+
+    async def service(self) -> RunningEngine:
+        return self
+
+    async def is_running(self) -> bool:
+        return True
+
+    async def start(self) -> None:
+        self.calls.append("start")
+
+    async def stop(self) -> None:
+        self.calls.append("stop")
+
+
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clone_detection, "ANSWER_DELAY", 0.001)
@@ -31,20 +50,17 @@ async def start(world: Any, tmp_path: Path) -> AsyncIterator[Callable[..., Await
     tasks = []
     FingerprintFile(tmp_path, ORIGINAL)
 
-    async def add(marks: Fingerprint, *, has_kubernetes: bool = False) -> tuple[Any, CloneDetection]:
+    async def add(marks: Fingerprint, *, engine: Any = None) -> tuple[Any, CloneDetection]:
         await asyncio.sleep(0.002)  # entries of one identity from the same millisecond tie, until either is renewed
         peer = await world.peer("one")
 
         def introduce() -> None:
             peer.write(PEERS, {"name": "node-1", "addresses": [str(peer.address)], **detection.marks})
 
-        async def kubernetes() -> bool:
-            return has_kubernetes
-
         detection = CloneDetection(peer.driver, FingerprintFile(tmp_path, marks), introduce)
         detection.begin()
         introduce()
-        tasks.append(asyncio.create_task(detection.run(kubernetes)))
+        tasks.append(asyncio.create_task(detection.run(engine)))
         return peer, detection
 
     yield add
@@ -64,14 +80,23 @@ async def test_a_cloned_machine_gives_up_the_identity_that_it_shares_with_the_or
     assert "twin" not in original.marks, "a clone that gives up its identity is not reported"
 
 
-async def test_a_cloned_machine_that_runs_kubernetes_keeps_its_duplicate_identity(start: Any, world: Any) -> None:
-    one, original = await start(ORIGINAL)
-    other, copy = await start(OTHER, has_kubernetes=True)
+async def test_a_copy_stops_kubernetes_and_learns_where_the_original_is(start: Any, world: Any) -> None:
+    one, _ = await start(ORIGINAL)
+    engine = RunningEngine()
+    other, copy = await start(OTHER, engine=engine)
     other.driver.hail(one.address)
-    await world.until(lambda: "twin" in original.marks and "twin" in copy.marks)
-    assert original.marks["twin"] == f"node-1 ({other.address.host})"
-    assert copy.is_certain.is_set()
-    assert not copy.is_copy.is_set()
+    await world.until(copy.is_copy.is_set)
+    assert (engine.calls, copy.original) == (["stop"], [one.address])
+
+
+async def test_kubernetes_on_a_moved_disk_starts_again_after_the_search(
+    start: Any, world: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(clone_detection, "SEARCH_TIME", 0.05)
+    engine = RunningEngine()
+    _, detection = await start(OTHER, engine=engine)
+    await world.until(detection.is_certain.is_set)
+    assert engine.calls == ["stop", "start"]
 
 
 async def test_overwritten_ledger_entries_are_restored_after_the_clone_goes_offline(

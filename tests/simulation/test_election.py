@@ -1,5 +1,7 @@
 """Elections in simulated networks, which must never produce two initialisers."""
 
+from dataclasses import replace
+
 import pytest
 
 from kairos_core.cluster.election.rounds import Rules
@@ -443,3 +445,15 @@ def test_a_cluster_that_is_too_small_for_its_token_is_told_to_get_its_own(minimu
     node = world.add(Rules("kairos", quorum=2, nodes_to_start=minimum_nodes, expected=minimum_nodes))
     world.run(until=10.0)
     assert node.actions.message.endswith("needs its own: kairos init --nodes 1") is is_advised
+
+
+@pytest.mark.parametrize("infers_quorum", [True, False])
+def test_a_bridge_follows_a_single_machine_only_if_it_may_infer_the_quorum(infers_quorum: bool) -> None:
+    world = World(seed=1)
+    single = world.add(Rules("kairos", quorum=1, nodes_to_start=1))
+    bridge = world.add(Rules("kairos"), kind="operator")
+    bridge.reconciler.spec = replace(bridge.spec, infers_quorum=infers_quorum)
+    world.meet_all(within=1.0)
+    world.run(until=30.0)
+    assert single.actions.decision is not None
+    assert bridge.actions.decision == (single.actions.decision if infers_quorum else None)

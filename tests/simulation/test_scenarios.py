@@ -62,6 +62,7 @@ def test_many_machines_join_through_a_few_known_peers(machines: int) -> None:
         ("long_absences", 247372948),  # the author of a value goes offline within a minute after a partition
         ("restart_storm", 247372977),  # a restarted worker has the join token, and the same report as before
         ("replacements", 55816126),  # no master knows the successor yet
+        ("unequal_machines", 13),  # a repaired machine restarts, and has not heard the first master yet
     ],
 )
 def test_seeds_that_once_failed_now_pass(name: str, seed: int) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import sys
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -18,7 +18,7 @@ from kairos_sdk.system import event_loop
 if TYPE_CHECKING:
     from kairos_app.api.server import Served
     from kairos_app.control.agent_control import AgentControl
-    from kairos_core.agent.agent import Node
+    from kairos_core.agent.agent import Node, Work
     from kairos_core.config import Config
     from kairos_core.crypto.identity import Identity
     from kairos_core.registry.registry import PluginRegistry
@@ -69,6 +69,7 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
     _wait_for_rejoin(state, notifier)
     _warn(*config.warnings, *plugins.warnings, *_load_failures(plugins).values())
     node = _make_node(config, plugins, state, kind)
+    _wait_if_copy(node, notifier)
     routes = route_table(plugins, config.settings, failures=node.parts.failures)
     _accept_failures(node)
     _warn(*jobs_hidden_from_laptops(node.parts.jobs, plugins))
@@ -100,14 +101,29 @@ def run_node(config: Config, plugins: PluginRegistry, state: Path, kind: str, li
                 notifier.stopping()
             background.cancel()
 
-    _run_watched(node, node.run(serve))
+    _run_watched(node, _run_measured(node, serve))
     if requests == {"restart"}:
         run_command_again()
     if node.is_copy:
-        _warn("this machine's disk is a copy of another machine's, including its identity; creating a new identity")
         run_node(config, plugins, state, kind, listening)
     if node.has_left:
         _wait_for_rejoin(state, notifier)
+
+
+async def _run_measured(node: Node, serve: Callable[[Node], Work]) -> None:
+    """Run a node that tells the others how well its machine suits a master's role."""
+    from kairos_app.control.fitness import FitnessCheck
+
+    fitness = FitnessCheck(node)
+
+    async def serve_and_check(running: Node) -> None:
+        async with asyncio.TaskGroup() as tasks:
+            checking = tasks.create_task(fitness.run())
+            await serve(running)
+            checking.cancel()
+
+    await fitness.measure()
+    await node.run(serve_and_check)
 
 
 def _run_watched(node: Node, work: Awaitable[None]) -> None:
@@ -246,6 +262,20 @@ def _wait_for_rejoin(state: Path, notifier: Notifier) -> None:
     while has_left(state):
         time.sleep(LOOK_FOR_RETURN)
     # Start a new process, because the configuration may have changed, possibly to another network.
+    run_command_again()
+
+
+def _wait_if_copy(node: Node, notifier: Notifier) -> None:
+    """On a copy of a running machine's disk, wait until `kairos join` lets it take over. Then start a new process."""
+    if not node.is_held_copy:
+        return
+    from kairos_app.api.client_errors import copy_error
+    from kairos_app.install.this_agent import run_command_again
+
+    why = str(copy_error())
+    _warn(why)
+    notifier.ready(why)
+    event_loop.run(node.wait_as_copy())
     run_command_again()
 
 

@@ -28,6 +28,10 @@ This abandons the cluster {cluster} (generation {generation}) and creates a new,
 Do this only if the master is permanently lost and has no backup, or if the cluster's keys were stolen.
 If the master is only off, switch it on. To keep the data and the keys, run instead: kairos restore"""
 
+NEVER_READY = """\
+No master of the cluster {cluster} has ever been ready. This creates a new, empty cluster on the machines that are
+online. The former master keeps its data, and can join later."""
+
 USED_DATABASE = """\
 The old cluster stays in its external database, and a new one cannot start there. Stop Kubernetes on the old masters
 (kairos engine stop), and empty the database, or set another one in the configuration of the new masters."""
@@ -123,7 +127,8 @@ def _explain_new_generation(client: ApiClient, masters: str) -> None:
     """Explain what replacing the cluster does."""
     status = client.status()
     names = {"cluster": printable(status["cluster_id"] or "(none yet)"), "generation": status["generation"]}
-    click.echo(WHAT_IT_DOES.format(**names), err=True)
+    text = NEVER_READY if status.get("was_never_ready") else WHAT_IT_DOES
+    click.echo(text.format(**names), err=True)
     if masters:
         click.echo(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE", err=True)
 

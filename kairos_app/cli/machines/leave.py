@@ -149,10 +149,15 @@ def _has_identity(peer: str) -> bool:
 def join(state: Path) -> None:
     """Let this machine rejoin the network after `kairos leave`.
 
-    It joins as a new node, with its current configuration.
+    It joins as a new node, with its current configuration. A copy of a disk instead takes the place of its original,
+    if that is off.
     """
+    from kairos_core.agent.held_copy import CopyMark
     from kairos_core.agent.state_directory import come_back
 
+    if CopyMark(state).remove():
+        click.echo("This machine takes the place of the original, unless that answers. Watch it: kairos status --watch")
+        return
     if not come_back(state):
         raise ControlError(
             f"this machine has not left its network, so it does not need to rejoin (no marker file in {state}). See: "

@@ -14,9 +14,9 @@ from kairos_core.cluster.election import paxos
 from kairos_core.cluster.election.paxos import Ballot, Ballots, Decision, Recovery, Round
 from kairos_core.cluster.election.voter_recovery import is_outranked, recover
 from kairos_core.cluster.masters import roles
-from kairos_core.cluster.view import Phase, View
+from kairos_core.cluster.view import Phase, Report, View
 from kairos_core.ledger import buckets
-from kairos_core.model import PeerId
+from kairos_core.model import PeerId, Role
 
 SETTLE = 10.0
 """Seconds without a new node before a leader proposes. A higher value includes slow machines; a lower one starts
@@ -182,6 +182,16 @@ def needed_to_start(view: View, rules: Rules) -> int:
     return max(rules.quorum, rules.nodes_to_start if view.generation == 1 else 1)
 
 
+def bridge_quorum(view: View, configured: int) -> int:
+    """Return the votes that prove a decision to a bridge, whose `p2p.minimum_nodes` may differ from the nodes'.
+
+    Every node votes sooner or later. So if a master exists among fewer nodes than `configured`, the quorum is smaller.
+    """
+    members = view.members()
+    has_master = any(view.reports.get(peer, Report()).role.startswith(Role.MASTER) for peer in members)
+    return min(configured, len(members)) if has_master else configured
+
+
 def is_quorum_too_large(rules: Rules, online: int) -> bool:
     """Return True if `p2p.minimum_nodes` lets this many nodes start, but the token's quorum does not."""
     return rules.expected is not None and rules.expected <= online < rules.quorum
@@ -211,7 +221,7 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
         return replace(election, phase=phase, message=message, needed=needed)
     eligible = roles.initialisers(view, view.generation)
     if not eligible:
-        return replace(election, message="no node may initialise the cluster: p2p.role gives all of them another role")
+        return replace(election, message=_why_none_is_eligible(view))
     if moment.wait is not None and _must_wait(view, moment.wait):
         message = f"the election waits for up to 3 minutes: {moment.wait.reason}"
         return replace(election, message=message, wake_at=moment.wait.until)
@@ -222,6 +232,12 @@ def _lead(view: View, rules: Rules, election: Election, moment: Moment) -> Elect
     if moment.now < starts:
         return replace(election, message=f"{here} nodes are here; waiting for more to come", wake_at=starts)
     return _run_round(view, rules, election, moment)
+
+
+def _why_none_is_eligible(view: View) -> str:
+    if any(view.wish_of(peer) is None for peer in view.candidates()):
+        return "Kubernetes cannot start on any machine that may be the master. See: kairos doctor"
+    return "no node may initialise the cluster: p2p.role gives all of them another role"
 
 
 def _followed(view: View) -> Decision | None:
@@ -252,6 +268,7 @@ def _must_wait(view: View, wait: Wait) -> bool:
         return True
     bridges = {peer for peer, node in view.nodes.items() if node.kind != "node"}
     undecided = {peer for peer, report in view.reports.items() if report.phase in (Phase.DISCOVERING, Phase.DECIDING)}
+    undecided |= {peer for peer, node in view.nodes.items() if node.has_obstacle and not node.node}
     return not {*view.alive, *view.nodes} <= {view.me, *bridges, *undecided}
 
 

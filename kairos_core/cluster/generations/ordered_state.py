@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Any
 
 from kairos_core.cluster.election.paxos import Continuation, Decision
+from kairos_core.cluster.fitness import Fitness, Hardware
 from kairos_core.cluster.generations import continuation
 from kairos_core.cluster.generations.histories import MAX_CLUSTERS, Histories, SignedGeneration
 from kairos_core.cluster.masters import roles
-from kairos_core.cluster.view import OrderedState, Replacement, View
+from kairos_core.cluster.view import NodeEntry, OrderedState, Replacement, View
 from kairos_core.errors import ControlError
 from kairos_core.model import PeerId, Role
 from kairos_core.trust.signed_orders import GENERATION, LEAD, OPERATOR, REVOKE, ROLE, OrderBook
@@ -78,7 +79,7 @@ def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Dec
     """Draft a new cluster for the administrator to sign. Return None if no node can be its first master.
 
     The order replaces an election, which fake voters could win. The masters are the live nodes named in signed orders,
-    if there are any. A node's own request for a master role is ignored.
+    if there are any. A node's own request for a master role is ignored, and so is its hardware.
     """
     assert view.mandate is not None
     generation = max(view.generation, view.mandate.histories.last_generation) + 1
@@ -86,9 +87,7 @@ def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Dec
     view = replace(
         view,
         alive=named or view.alive,
-        nodes={
-            p: replace(node, wish=None) if node.wish and node.wish.is_master else node for p, node in view.nodes.items()
-        },
+        nodes={peer: _without_advantages(node) for peer, node in view.nodes.items()},
         overrides={peer: Role.MASTER if role.is_master else role for peer, role in view.overrides.items()},
         reports={},
     )
@@ -97,6 +96,12 @@ def draft_generation(view: View, cluster_id: str, ha_masters: int | None) -> Dec
         return None
     ha = () if ha_masters is None else roles.first_ha(view, first, ha_masters, generation)
     return Decision(cluster_id, first, view.nodes[first].incarnation, ha, ha_masters, generation)
+
+
+def _without_advantages(node: NodeEntry) -> NodeEntry:
+    """Return a node's description without the claims that could make it a master, which gets the cluster's keys."""
+    wish = None if node.wish and node.wish.is_master else node.wish
+    return replace(node, wish=wish, fitness=replace(node.fitness or Fitness(), hardware=Hardware()))
 
 
 def replacing_order(view: View, ours: Decision | None, new: Decision) -> SignedGeneration:

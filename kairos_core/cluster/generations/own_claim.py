@@ -71,6 +71,8 @@ def with_claim(base: Actions, view: View, spec: Spec, decision: Decision, moment
     value = decision.encode()
     if local.durable.verdicts:
         value["verdicts"] = [list(each) for each in local.durable.verdicts]
+    if local.durable.never_ready == decision.cluster_id:
+        value["never_ready"] = True
     watch = _stopwatch_of(local, decision)
     wake_at = min(base.wake_at, watch.save_at) if watch else base.wake_at
     age = None

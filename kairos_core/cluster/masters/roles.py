@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from functools import lru_cache
 
 from kairos_core.cluster.election.paxos import Decision
+from kairos_core.cluster.fitness import Fitness
+from kairos_core.cluster.fitness import ranked as by_hardware
 from kairos_core.cluster.view import Phase, View
 from kairos_core.model import EngineState, PeerId, Role
 
@@ -47,23 +49,40 @@ def _rank(public_key: bytes, generation: int) -> bytes:
 def initialisers(view: View, generation: int) -> list[PeerId]:
     """Return the candidates for first master, best first.
 
-    The candidates are the nodes configured as masters or, if there are none, the nodes without a configured role.
+    The candidates are the nodes configured as masters or, if there are none, the nodes without a configured role and
+    without an obstacle.
 
-    The site with the most machines comes first, because the other masters are chosen from the same site.
+    The site with the most machines comes first, because the other masters are chosen from the same site. Within it,
+    the machines' fitness decides, and then a hash.
     """
     candidates = view.candidates()
     forced = [p for p in candidates if view.wish_of(p) in (Role.MASTER, Role.CLUSTER_INIT)]
-    free = [p for p in candidates if view.wish_of(p) is None]
-    # Preserve an earlier generation's control plane: choose its machine only if there is no other.
+    free = [p for p in candidates if view.wish_of(p) is None and not view.nodes[p].has_obstacle]
     ranked = order(forced or free, generation)
+    # A node of 0.9.0 leads only if the hash puts it first. With two orders, each node could wait for another.
+    if all(view.nodes[peer].fitness for peer in ranked):
+        ranked = _fittest_first(view, ranked)
     machines = Counter(view.nodes[peer].site for peer in candidates if view.nodes[peer].site)
+    # Preserve an earlier generation's control plane: choose its machine only if there is no other.
     return sorted(ranked, key=lambda peer: (bool(view.nodes[peer].serves), -machines[view.nodes[peer].site]))
 
 
 def first_ha(view: View, init: PeerId, wanted: int, generation: int) -> tuple[PeerId, ...]:
-    """Choose the additional masters of a new HA cluster. Nodes set to be masters come first, then others by hash."""
-    others = [p for p in order(view.candidates(), generation) if p != init]
-    return _fill((), view, _nearest(view, others, init), wanted)
+    """Choose the additional masters of a new HA cluster. Nodes set to be masters come first, then the fittest."""
+    others = [p for p in order(view.candidates(), generation) if p != init and not _is_unfit(view, p)]
+    return _fill((), view, _nearest(view, _fittest_first(view, others), init), wanted)
+
+
+def _fittest_first(view: View, peers: Sequence[PeerId]) -> list[PeerId]:
+    """Sort nodes by their problems, and then by their hardware. Equal ones keep their order."""
+    fitness = {peer: view.nodes[peer].fitness or Fitness() for peer in peers}
+    ranked = by_hardware({peer: each.hardware for peer, each in fitness.items()})
+    return sorted(ranked, key=lambda peer: (fitness[peer].has_obstacle, fitness[peer].has_problem))
+
+
+def _is_unfit(view: View, peer: PeerId) -> bool:
+    """Return True if a node has an obstacle, and nobody has chosen its role."""
+    return view.nodes[peer].has_obstacle and view.wish_of(peer) is None
 
 
 def _nearest(view: View, peers: Sequence[PeerId], master: PeerId) -> list[PeerId]:
@@ -171,6 +190,7 @@ def assignment(
     kept = tuple(p for p in listed if view.wish_of(p) not in (Role.WORKER, Role.NONE) and p not in expelled)
     barred = {*barred, *(p for p in expelled if _serves(view, decision, p)), *({init} - set(expelled))}
     barred.update(p for p, n in view.nodes.items() if n.serves == decision.cluster_id and n.origin != decision.origin)
+    barred.update(p for p in view.nodes if _is_unfit(view, p) and not _serves(view, decision, p))
     ranked = [p for p in order(view.candidates(), generation) if p not in barred and p not in kept]
     ranked = _nearest(view, ranked, kept[0] if is_headless and kept else init)
     for heir, has_taken_over in _heirs(view, decision):

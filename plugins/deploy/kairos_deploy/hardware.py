@@ -1,17 +1,14 @@
-"""Judges from a machine's memory, cores and disk whether it can run Kubernetes, and etcd. No I/O."""
+"""Judges from a machine's memory, cores and disk whether it can run etcd. No I/O."""
 
 from __future__ import annotations
 
 import re
-from dataclasses import dataclass
 
+from kairos_core.cluster.fitness import MAX_SYNC_MS, Hardware
 from kairos_deploy.facts import Facts
 
 MIN_MEMORY_KB = 3 << 20
 """A master needs more MemTotal than this. Firmware, graphics and a crash kernel take up to 0.8 GB of a 4 GB machine."""
-
-MAX_SYNC_MS = 10.0
-"""The longest average time of a flushed write. Source: etcd's FAQ, which gives it for `wal_fsync_duration_seconds`."""
 
 UNKNOWN_DISK = "its disk could not be measured"
 
@@ -25,62 +22,15 @@ _UNFIT_MEDIA = {
 
 _TICK_MS = 10
 
-VISIBLE_MEMORY = 0.83
-"""The part of the installed memory that MemTotal must show. kubeadm accepts 1,700 MB for its 2 GB."""
 
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Minimum:
-    """The installed memory and the cores that an engine's manual requires for a role."""
-
-    memory_mb: int
-    cores: int = 1
-
-
-# Sources: "Requirements" of k3s, "System requirements" of k0s, and "Installing kubeadm" of Kubernetes.
-_MASTER_MINIMUMS = {
-    "k3s": Minimum(memory_mb=2048, cores=2),
-    "k0s": Minimum(memory_mb=1024),
-    "kubeadm": Minimum(memory_mb=2048, cores=2),
-}
-_WORKER_MINIMUMS = {"k3s": Minimum(memory_mb=512), "k0s": Minimum(memory_mb=512), "kubeadm": Minimum(memory_mb=2048)}
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Hardware:
-    """The hardware of a machine. A value that could not be measured is None."""
-
-    memory_kb: int | None = None
-    cores: int | None = None
-    sync_ms: float | None = None
-    has_unfit_medium: bool = False
-
-    @classmethod
-    def parse(cls, measured: Facts) -> Hardware:
-        return cls(
-            memory_kb=_positive_number(measured.get("memory-kb")),
-            cores=_positive_number(measured.get("cores")),
-            sync_ms=sync_time(measured),
-            has_unfit_medium=any(medium in _UNFIT_MEDIA for medium in measured.all("medium")),
-        )
-
-    def shortfall(self, engine: str, *, as_master: bool) -> str:
-        """Return what the machine lacks of an engine's minimum, or "" if nothing is known to be missing."""
-        minimum = (_MASTER_MINIMUMS if as_master else _WORKER_MINIMUMS).get(engine)
-        if minimum is None:
-            return ""
-        present = []
-        needed = []
-        if self.memory_kb and self.memory_kb >> 10 < minimum.memory_mb * VISIBLE_MEMORY:
-            present.append(f"{self.memory_kb >> 10} MB of memory")
-            needed.append(f"{minimum.memory_mb >> 10} GB" if minimum.memory_mb >= 1024 else f"{minimum.memory_mb} MB")
-        if self.cores and self.cores < minimum.cores:
-            present.append(f"{self.cores} core")
-            needed.append(f"{minimum.cores} cores")
-        if not present:
-            return ""
-        role = "master" if as_master else "worker"
-        return f"it has {' and '.join(present)}, and {engine} needs {' and '.join(needed)} for a {role}"
+def parse_hardware(measured: Facts) -> Hardware:
+    """Return the hardware in a report of the step `measure`."""
+    return Hardware(
+        memory_kb=_positive_number(measured.get("memory-kb")),
+        cores=_positive_number(measured.get("cores")),
+        sync_ms=sync_time(measured),
+        has_unfit_medium=any(medium in _UNFIT_MEDIA for medium in measured.all("medium")),
+    )
 
 
 def _positive_number(text: str) -> int | None:

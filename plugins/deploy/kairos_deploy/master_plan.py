@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from kairos_deploy.hardware import MAX_SYNC_MS, Hardware
+from kairos_core.cluster import fitness
+from kairos_core.cluster.fitness import Hardware
+from kairos_sdk.engine.minimums import judged_for
 
 RECOMMENDED = 3
 """The fewest masters that survive the loss of one."""
@@ -15,12 +17,6 @@ MAX_SPARES = 2
 
 MAX_REASONS = 10
 """Machines whose obstacle is printed."""
-
-SAME_MEMORY = 0.8
-"""A machine with this part of another's memory is its equal. Firmware and kernels keep different amounts back."""
-
-SAME_DISK = 3.0
-"""A disk that takes up to this many times as long as another is its equal. The test is short, so its results vary."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,39 +40,17 @@ def fitting(machines: Sequence[Candidate], site: str | None = None) -> list[Cand
 
 def best(machines: Sequence[Candidate], masters: int, engine: str) -> list[Candidate]:
     """Return the machines that suit a master's role best. They are more than `masters` only if all are equal."""
-    first = _equal_best(machines, engine)
+    first = [machines[index] for index in fitness.equal_best(_hardware_of(machines, engine))]
     return first if len(first) >= masters else ranked(machines, engine)[:masters]
 
 
 def ranked(machines: Sequence[Candidate], engine: str) -> list[Candidate]:
     """Sort machines by how well they suit a master's role. Equal ones keep their order."""
-    result: list[Candidate] = []
-    rest = list(machines)
-    while rest:
-        group = _equal_best(rest, engine)
-        result += group
-        rest = [each for each in rest if each not in group]
-    return result
+    return [machines[index] for index in fitness.ranked(_hardware_of(machines, engine))]
 
 
-def _equal_best(machines: Sequence[Candidate], engine: str) -> list[Candidate]:
-    """Narrow the machines down by the engine's minimum, memory, disk and cores. At least one remains.
-
-    A machine of unknown size loses only against one that is known to have the minimum.
-    """
-    measured = [each for each in machines if each.hardware.memory_kb]
-    left = [each for each in measured if not each.hardware.shortfall(engine, as_master=True)] or list(machines)
-
-    memory_kb = max((each.hardware.memory_kb or 0 for each in left), default=0)
-    left = [each for each in left if (each.hardware.memory_kb or memory_kb) >= SAME_MEMORY * memory_kb]
-
-    if any(each in measured and not each.hardware.has_unfit_medium for each in left):
-        left = [each for each in left if not each.hardware.has_unfit_medium]
-    fastest = min((each.hardware.sync_ms for each in left if each.hardware.sync_ms is not None), default=0.0)
-    left = [each for each in left if (each.hardware.sync_ms or 0.0) <= max(MAX_SYNC_MS, SAME_DISK * fastest)]
-
-    cores = max((each.hardware.cores or 0 for each in left), default=0)
-    return [each for each in left if each.hardware.cores in (cores, None)]
+def _hardware_of(machines: Sequence[Candidate], engine: str) -> dict[int, Hardware]:
+    return {index: judged_for(each.hardware, engine) for index, each in enumerate(machines)}
 
 
 def describe_best(chosen: Sequence[Candidate], masters: int) -> str:

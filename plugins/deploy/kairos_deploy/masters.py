@@ -15,7 +15,7 @@ from kairos_deploy.bridge import Bridge
 from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.election import Election
 from kairos_deploy.facts import CONFIG, Facts
-from kairos_deploy.hardware import Hardware, find_obstacle
+from kairos_deploy.hardware import find_obstacle, parse_hardware
 from kairos_deploy.machine import MAX_LINE, Machine, on_each
 from kairos_deploy.master_plan import (
     MAX_SPARES,
@@ -32,6 +32,7 @@ from kairos_deploy.own_settings import OwnSettings
 from kairos_deploy.preflight import is_installed
 from kairos_deploy.processes import DeployError, interruptible, run_kairos
 from kairos_deploy.role_file import ANY_ROLE, ROLE_FILE, ROLE_PATH, WORKER, has_stale_role, has_temporary_role
+from kairos_sdk.engine.minimums import shortfall
 
 MEASURE_TIMEOUT = 20.0
 """Seconds for the step `measure`. It takes at most four, unless the disk hangs."""
@@ -120,8 +121,8 @@ class Masters:
             if is_installed(machine) or machine not in self.measured or _settings_of(machine, config).role == "none":
                 continue
             as_master = machine in self._possible_masters and machine not in self.election.excluded
-            if shortfall := self.measured[machine].hardware.shortfall(self._engine, as_master=as_master):
-                print_lines([f"Warning: {machine.name} may be too small: {shortfall}."], err=True)
+            if lack := shortfall(self.measured[machine].hardware, self._engine, as_master=as_master):
+                print_lines([f"Warning: {machine.name} may be too small: {lack}."], err=True)
 
     async def measure(self, machines: Sequence[Machine], engine: str, config: ConfigFile | None) -> list[Candidate]:
         """Measure the machines that were not measured yet. A failure makes a machine unfit, and is not an error."""
@@ -137,7 +138,7 @@ class Masters:
             if settings.role in ("worker", "none"):
                 obstacle = obstacle or f"its p2p.role is {settings.role}"
             self.measured[machine] = Candidate(
-                name=machine.name, site=settings.site, obstacle=obstacle, hardware=Hardware.parse(report)
+                name=machine.name, site=settings.site, obstacle=obstacle, hardware=parse_hardware(report)
             )
 
         await on_each([machine for machine in machines if machine not in self.measured], measure_one)

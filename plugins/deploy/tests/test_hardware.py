@@ -13,6 +13,7 @@ from kairos_deploy.facts import Facts
 from kairos_deploy.hardware import UNKNOWN_DISK, find_obstacle, sync_time
 from kairos_deploy.ssh import remote_functions
 
+from kairos_sdk.host.hardware import is_on_unfit_medium
 from kairos_testing.kubernetes.system_packages import fetch_busybox
 
 FAST = ("writes", "50 15 50 5")
@@ -193,6 +194,8 @@ def test_the_medium_is_found_below_each_kind_of_mount(
     kernel = Kernel(tmp_path)
     kernel.mount("var", number, mount.replace("ROOT", str(kernel.root)))
     assert kernel.media("var/lib/etcd") == media
+    if not mount.startswith("zfs"):  # the agent does not run zpool, and relies on its timed writes there
+        assert is_on_unfit_medium(kernel.root / "var/lib/etcd", kernel.root) == bool(media)
 
 
 def test_a_data_directory_that_links_to_an_ssd_is_not_on_the_card(tmp_path: Path) -> None:

@@ -343,6 +343,9 @@ class K0sEngine(Engine):
         top = launch.data_directory
         return [self._disk.path(name) for name in (top, f"{top}/containerd", launch.pods_directory)]
 
+    def datastore_directory(self, plan: NodePlan) -> Path:
+        return self._disk.path(f"{self._builder.launch(showable(plan)).data_directory}/etcd")
+
     def cluster_settings(self) -> ClusterSettings:
         return self._builder.cluster
 

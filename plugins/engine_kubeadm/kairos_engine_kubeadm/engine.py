@@ -248,6 +248,9 @@ class KubeadmEngine(Engine):
         names = ("/var/lib/kubelet", "/var/lib/containerd", "/var/lib/containers", self._settings.etcd_directory)
         return [self._disk.path(name) for name in names]
 
+    def datastore_directory(self, plan: NodePlan) -> Path:
+        return self._disk.path(self._settings.etcd_directory)
+
     def cluster_settings(self) -> ClusterSettings:
         return self._cluster
 

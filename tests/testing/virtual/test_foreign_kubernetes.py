@@ -46,7 +46,7 @@ async def try_kairos_beside_k3s(lab):
     assert ADOPT in await kairos(agent, "install", "--no-now")
     await agent.start()
     status = await engine_is(agent, "failed")
-    assert status["me"]["role"] == "master"
+    assert not status["cluster_id"]
     assert ADOPT in status["me"]["message"]
     await asyncio.sleep(60)
     findings = json.loads(await kairos(agent, "doctor", "--json", code=1))
