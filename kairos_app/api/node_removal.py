@@ -92,7 +92,8 @@ def _find(call: Call) -> PeerId:
     try:
         return resolve_peer(call.control, text, [*absent, *listed])
     except Refusal as refusal:
-        if isinstance(refusal.__cause__, UnknownMachineError) and call.control.order_book() is None:
+        book = call.control.order_book()
+        if isinstance(refusal.__cause__, UnknownMachineError) and (book is None or not book.has_operator_key):
             refusal.advice = "A machine that has been offline for a day is no longer listed: kubectl delete node NAME"
         raise
 

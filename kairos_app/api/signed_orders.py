@@ -1,4 +1,4 @@
-"""The API routes that list, prepare and submit signed orders (commands signed with the operator key)."""
+"""The API routes that list, prepare and submit signed orders (an administrator's commands)."""
 
 from __future__ import annotations
 
@@ -40,9 +40,10 @@ class DisagreementShape:
 
 @shape(title="Orders")
 class OrdersShape:
-    """The API response with the network id (hex), operator key and signed orders; null or empty if there is no key.
+    """The API response with the network id (hex), the public keys and the signed orders.
 
-    `inherited` are the orders signed by the keys in `former` that still apply on this node.
+    The `token_key` signs if `operator` is null. `outdated` has the names of the online machines that then ignore the
+    orders, by peer ID. `inherited` are the orders of the `former` keys, or of the token's, that still apply here.
     """
 
     network: str | None
@@ -51,6 +52,8 @@ class OrdersShape:
     former: list[str]
     inherited: list[OrderShape]
     disagreement: DisagreementShape | None = None
+    token_key: str | None = None
+    outdated: dict[str, str] | None = None
 
 
 @shape(title="SignedOrders", extra="forbid")
@@ -69,7 +72,7 @@ class ContactShape:
 
 @shape(title="BackupKey")
 class BackupKeyShape:
-    """The key of the backups from a time without an operator key. `seed` is its secret, in hexadecimal."""
+    """The key of the orders and backups in a network without an operator key. `seed` is its secret, in hexadecimal."""
 
     seed: str
 
@@ -186,7 +189,12 @@ async def _orders(call: Call) -> Response:
         lists["inherited" if book.is_inherited(each) else "orders"].append(
             row | {"signed": b64encode(each.raw).decode()}
         )
-    return json_response({"network": book.network.hex(), "operator": str(book.operator), **lists, **disagreement})
+    keys = {
+        "operator": str(book.operator) if book.has_operator_key else None,
+        "token_key": str(book.token_key) if book.token_key else None,
+        "outdated": {str(peer): name for peer, name in call.control.machines_without_token_orders().items()},
+    }
+    return json_response({"network": book.network.hex(), **keys, **lists, **disagreement})
 
 
 async def _contact(call: Call) -> Response:
@@ -231,7 +239,7 @@ OPERATIONS = (
         BackupKeyShape,
         is_secret=True,
         details=(
-            "`seed` is the secret key of the backups that were taken without an operator key. It is "
+            "`seed` is the secret key that signs orders and opens backups without an operator key. It is "
             "derived from the token."
         ),
     ),
@@ -242,7 +250,7 @@ OPERATIONS = (
         "The operator key and the signed orders",
         OrdersShape,
         details=(
-            "`network` and `operator` are null without an operator key. `former` lists the earlier "
+            "`operator` is null without an operator key; `token_key` then signs. `former` lists the earlier "
             "operator keys, and `inherited` lists their orders that still apply. `disagreement` is null "
             "if all machines have the same key as this node."
         ),

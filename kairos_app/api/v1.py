@@ -94,7 +94,8 @@ async def _history(call: Call) -> Response:
 
 
 async def _kubeconfig(call: Call) -> Response:
-    if call.control.order_book() is not None and call.caller and not (call.caller.is_local or call.is_signed_in):
+    book = call.control.order_book()
+    if book is not None and book.has_operator_key and call.caller and not (call.caller.is_local or call.is_signed_in):
         message = "this network has an operator key, so the API token is not enough for the kubeconfig"
         advice = "As the user of a bridge or as root on a master, run: kairos get-kubeconfig"
         raise Refusal(403, "sign_in", message, advice, command="kairos dashboard")

@@ -10,10 +10,11 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from kairos_app.control import token_orders
 from kairos_app.control.finding_publisher import publish_findings
 from kairos_app.control.generations import request_adoption, request_generation
 from kairos_app.control.guests import await_inheritance, guests_of
-from kairos_app.control.interface import NO_KEY, Control, MachineStatus, NodeStatus
+from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig, ask_for_kubeconfig
 from kairos_app.control.machine_contact import catch_up
 from kairos_app.control.node_report import NodeReport
@@ -72,6 +73,7 @@ class AgentControl(Control):
         self._unattached: dict[str, Network] = {}
         if node.kind == "node":
             node.services.add(SERVICE, OrderService(self.submit_orders))
+            node.services.add(token_orders.SERVICE, token_orders.InheritedOrders(node.trust.book))
 
     async def run(self) -> None:
         """Balance the connections to the Kubernetes API, until cancelled.
@@ -102,9 +104,9 @@ class AgentControl(Control):
         return self._report.state(name)
 
     async def order(self, network: str, order: Mapping[str, Any]) -> Mapping[str, Any]:
-        trust = self._node.trust
+        approvals = self._node.trust.approvals
         guest = order.get("peer_add")
-        if trust and isinstance(guest, Mapping) and not trust.approvals.guest(guest.get("name"), guest.get("key")):
+        if approvals and isinstance(guest, Mapping) and not approvals.guest(guest.get("name"), guest.get("key")):
             raise ControlError(f"adding a VPN guest {NEEDS_ORDER} kairos vpn peer add")
         try:
             if unattached := self._unattached_network(network):
@@ -206,7 +208,7 @@ class AgentControl(Control):
                 f"the bucket {bucket!r} is not writable: each of its entries belongs to the node that its key "
                 "names. Store your own data in the bucket 'values'"
             )
-        if bucket == ROLES and self._node.trust is None:  # with an operator key, only signed orders count
+        if bucket == ROLES and not self._has_operator_key:  # with an operator key, only signed orders count
             self._check_role_request(key, value)
         try:
             self._driver.publish(bucket, key, value)
@@ -263,13 +265,20 @@ class AgentControl(Control):
             raise RoleRefusal(refusal)
 
     def order_book(self) -> OrderBook | None:
-        return self._node.trust.book if self._node.trust else None
+        return self._node.trust.book
+
+    def machines_without_token_orders(self) -> Mapping[PeerId, str]:
+        return token_orders.outdated_machines(self._node)
+
+    @property
+    def _has_operator_key(self) -> bool:
+        return self._node.trust.book.has_operator_key
 
     def key_disagreement(self) -> Mapping[str, Any] | None:
         return describe_disagreement(self._node)
 
     def drafts(self) -> OrderPreview:
-        return self._node.trust.drafts(self._reconciler) if self._node.trust else super().drafts()
+        return self._node.trust.drafts(self._reconciler) if self._has_operator_key else super().drafts()
 
     def members(self) -> Mapping[str, Any]:
         return self._node.enrollment.describe() if self._node.enrollment else super().members()
@@ -295,8 +304,6 @@ class AgentControl(Control):
 
     def _trust_for(self, raws: Sequence[bytes]) -> SignedOrdersDriver:
         """Return the driver that takes these orders. Raises ControlError if one asks for an impossible role."""
-        if self._node.trust is None:
-            raise ControlError(NO_KEY)
         for raw in raws:
             with suppress(ProtocolError):  # the driver reports an invalid order
                 if decode_order(raw).kind == ROLE and (order := self._node.trust.book.check(raw)):
@@ -319,7 +326,7 @@ class AgentControl(Control):
         if peer == self._driver.me:
             await self.leave()
             return
-        if self._node.trust is not None:
+        if self._has_operator_key:
             raise ControlError(f"removing a machine {NEEDS_ORDER} kairos node remove {peer.short}")
         if refusal := self.removal(peer)["refusal"]:
             raise ControlError(refusal)
@@ -361,7 +368,7 @@ class AgentControl(Control):
 
     async def replace_machine(self, name: str, successor: str) -> None:
         plan = self.replacement(name, successor)
-        if self._node.trust is not None:
+        if self._has_operator_key:
             raise ControlError(f"replacing a machine {NEEDS_ORDER} kairos node replace {plan['peer'][-8:]}")
         if plan["state"] == "present":
             await self.put(ROLES, plan["peer"], plan["request"])

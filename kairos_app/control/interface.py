@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Control", "MachineStatus", "NodeStatus"]
 
-NO_KEY = f"this network has no operator key, so it accepts no signed orders. To add one, follow {ADDING_A_KEY}"
+NO_KEY = f"this network has no operator key, which this request needs. To add one, follow {ADDING_A_KEY}"
 
 CORE_BUCKETS = frozenset(
     {"claims", *(text for name, text in vars(buckets).items() if name.isupper() and isinstance(text, str))}
@@ -272,8 +272,12 @@ class Control(ABC):
         return None
 
     def order_book(self) -> OrderBook | None:
-        """Return the signed orders (administrator commands), or None if the network has no operator key."""
+        """Return the signed orders (administrator commands), or None if this node takes none."""
         return None
+
+    def machines_without_token_orders(self) -> Mapping[PeerId, str]:
+        """Return the names of the online machines that are too old for the orders that the token signs."""
+        return {}
 
     def key_disagreement(self) -> Mapping[str, Any] | None:
         """Describe the machines that disagree with this node about the operator key, or return None."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
+from kairos_app.control.token_orders import fetch_inherited
 from kairos_core.agent.agent import Node
 from kairos_core.errors import ProtocolError, StoreError, TransportError
 from kairos_core.model import PeerId
@@ -104,13 +105,13 @@ async def catch_up(node: Node) -> bool:
     was_away = not any(map(node.job_host.is_alive, known_machines(node)))
     if await first_success(node, lambda: known_machines(node), sync, time.monotonic() + LONGEST_WAIT) is None:
         return False
-    if node.trust is not None:
-        await node.trust.save()
+    await node.trust.save()
     if was_away:
         await _call_roll(node)
     if node.clone_detection.is_certain.is_set():
         with suppress(StoreError):  # the controller reports it, and tries again
             await node.reconciler.run_once()  # or the next request would go to a former master
+    await fetch_inherited(node)
     return True
 
 

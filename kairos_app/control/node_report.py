@@ -341,7 +341,7 @@ class NodeReport:
     @property
     def orders_version(self) -> int:
         """A number that changes with each new signed order."""
-        return self._node.trust.book.version if self._node.trust else 0
+        return self._node.trust.book.version
 
     def _may_lack_on_bridge(self, job: str) -> bool:
         """Return True if a bridge without root leaves a job out, or if the laptop may not have its plugin."""
@@ -364,7 +364,7 @@ class NodeReport:
             _error(refusal, kind=ENTRY_NOT_PUBLISHED),
             *examine_refused(each for each in self._driver.replica.refused if each.reason != refusal),
             _error(self._driver.store_error, kind=_LEDGER_NOT_SAVED),
-            _error(node.trust.save_error if node.trust else None, kind=_ORDERS_NOT_SAVED),
+            _error(node.trust.save_error, kind=_ORDERS_NOT_SAVED),
             _error(self._failover.error, kind=_API_BALANCER_FAILED),
             *(_error(error, kind=_JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
             *(_error(error, kind=_DISCOVERY_FAILED, subject=name) for name, error in node.discovery_errors.items()),

@@ -27,7 +27,7 @@ from kairos_core.config import Config
 from kairos_core.config.sections import P2P
 from kairos_core.crypto.identity import Identity
 from kairos_core.crypto.keyring import Keyring
-from kairos_core.crypto.token import parse_token
+from kairos_core.crypto.token import Terms, parse_token
 from kairos_core.errors import ProtocolError, StoreError
 from kairos_core.gossip.join import addresses_of
 from kairos_core.health.master_reports import MasterReport
@@ -39,7 +39,7 @@ from kairos_core.model import Address, PeerId
 from kairos_core.registry.builtin_names import DEFAULT_OFFERS
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import PluginRegistry
-from kairos_core.runtime.signed_orders_driver import OrderFile, record_operator
+from kairos_core.runtime.signed_orders_driver import load_orders
 from kairos_core.trust.signed_orders import REVOKE
 
 _MEMORY = Path("/run")
@@ -163,10 +163,9 @@ class _Reader:
     def _orders(self, network_id: str) -> OrderedState | None:
         if self._p2p is None or (operator := operator_of(self._p2p)) is None:
             return None
-        network = _network_of(self._p2p)
-        terms = parse_token(self._p2p.network_token.get_secret_value()).kairos
-        former = record_operator(self._state, network, operator, terms.operator if terms else None)
-        return OrderedStateReader(OrderFile(self._state, network, operator, former).book, network_id).read()
+        token = parse_token(self._p2p.network_token.get_secret_value())
+        book = load_orders(self._state, Keyring(token), operator, token.kairos or Terms()).book
+        return OrderedStateReader(book, network_id).read()
 
 
 def _temporary_directory() -> tempfile.TemporaryDirectory[str]:

@@ -6,6 +6,7 @@ election-<cluster>   incarnation, promises, votes, intent; replaced atomically, 
 voter-<cluster>      empty: marks that this machine took part in the election, to detect a lost election file
 ledger/              the files of the ledger store
 orders-<network>     the signed orders; see `trust.signed_orders`. They hold the current secret, encrypted
+token-orders-<network>  those that the token has signed
 operators-<network>  the operator keys that this machine has trusted, if `p2p.operator` has named one
 roll-<network>       the known members; see `trust.known_members`
 machine              the fingerprint of the machine with this identity; see `host.fingerprint`

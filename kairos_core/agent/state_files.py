@@ -52,6 +52,7 @@ _FILES = (
     "rejected-arguments.json",
     "written-files.json",
     f"orders-{_NETWORK}",
+    f"token-orders-{_NETWORK}",
     f"operators-{_NETWORK}",
     f"roll-{_NETWORK}",
     f"holders-{_NETWORK}",

@@ -8,6 +8,7 @@ from kairos_core.model import Command, Finding, FindingKind, PeerId, Remedy, Sev
 from kairos_core.trust.enrollment import MAX_BUNDLE, PendingMachine
 from kairos_core.trust.secret_rotation import SecretRotation
 from kairos_core.trust.secret_versions import is_adoption_unfinished, orders_to_adopt
+from kairos_core.trust.signed_orders import ADOPTING_TOKEN
 
 # The names of the checks in findings.
 DOOR = "door"
@@ -58,6 +59,10 @@ def examine_eras(holder: SecretRotation, visitors: Sequence[PendingMachine]) -> 
             Remedy("if its command has ended, run it again: ", Command("kairos operator adopt USER@HOST...")),
             kind=_KEY_REPLACEMENT_UNFINISHED,
         )
+    elif holder.book.inherited_from_token() or holder.book.signed_values(ADOPTING_TOKEN):
+        message = "the new operator key has not taken over all that the token has signed or sealed"
+        remedy = Remedy("when all machines have the key, run on the laptop: ", Command("kairos operator adopt"))
+        yield Finding(SECRET, Severity.NOTE, message, remedy, code="orders-not-adopted")
     elif holder.is_inherited or orders_to_adopt(holder.book):
         message = "the operator key was replaced, and new machines cannot verify the orders of the former key"
         yield Finding(

@@ -23,15 +23,21 @@ a higher value delays an order that follows another."""
 class SignedOrders:
     """Stores, publishes and applies the signed orders of one node."""
 
-    def __init__(self, replica: Replica, book: OrderBook, obey: Callable[[], None]) -> None:
-        """Load the saved signed orders from `book`. The callback `obey` is called whenever the orders change."""
+    def __init__(
+        self, replica: Replica, book: OrderBook, obey: Callable[[], None], is_open: Callable[[], bool] | None = None
+    ) -> None:
+        """Load the saved signed orders from `book`. The callback `obey` is called whenever the orders change.
+
+        While `is_open` returns False, this node takes no new order.
+        """
         self.book = book
+        self._is_open = is_open
         self._replica = replica
         self._apply = obey
         self._saved = self._applied = book.version
         self._paused_until = -inf
         self._is_due = True
-        self._publisher = OrderPublisher(replica.ledger, book, replica.me)
+        self._publisher = OrderPublisher(replica.ledger, book, replica.me, is_open)
         replica.ledger.follow(self._note)
         self._ban()
 
@@ -39,6 +45,11 @@ class SignedOrders:
     def is_saved(self) -> bool:
         """Whether all orders in the book are on disk."""
         return self._saved == self.book.version
+
+    @property
+    def is_open(self) -> bool:
+        """False if the token signs on this node, but its cluster has an operator key."""
+        return self._is_open is None or self._is_open()
 
     def log_new_orders(self) -> None:
         """From now on, log each order that this node learns of. Those that it has loaded from its disk are not new."""
@@ -59,10 +70,17 @@ class SignedOrders:
 
     def check(self, raws: Sequence[bytes]) -> None:
         """Raise ControlError if `give` would reject these orders."""
+        if not self.is_open:
+            raise ControlError("the request was rejected: the cluster has an operator key, and this machine lacks it")
         try:
             for raw in raws:
                 self.book.check(raw)
         except ProtocolError:
+            if not self.book.has_operator_key:
+                raise ControlError(
+                    "the request was rejected: an order in it is damaged, or needs an operator key that this machine "
+                    "lacks. See: kairos doctor"
+                ) from None
             raise ControlError(
                 "the request was rejected: an order in it is damaged, or not signed with this network's operator key "
                 f"{self.book.operator}. See which key you have: kairos operator show"

@@ -9,6 +9,9 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from kairos_core.crypto.identity import Identity
+from kairos_core.crypto.keyring import Keyring
+from kairos_core.crypto.token import Terms
 from kairos_core.errors import ProtocolError, StoreError
 from kairos_core.host.damaged_files import is_lines, keep_copy, read_intact
 from kairos_core.host.files import write_whole
@@ -19,7 +22,7 @@ from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.order_preview import OrderPreview
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 from kairos_core.trust.approvals import Approvals
-from kairos_core.trust.signed_orders import OrderBook
+from kairos_core.trust.signed_orders import TOKEN_KEY, OrderBook
 
 logger = logging.getLogger(__name__)
 
@@ -31,15 +34,22 @@ Peers with a faster disk have switched to a new secret by then, and take this no
 
 
 class OrderFile:
-    """The file that stores signed orders, one per line, so that a damaged line does not affect the others."""
+    """The file that stores signed orders, one per line, so that a damaged line does not affect the others.
 
-    def __init__(self, state: Path, network: bytes, operator: PeerId, former: Iterable[PeerId] = ()) -> None:
-        """Load the saved signed orders into `book`. Raises StoreError if the file exists but cannot be read."""
-        self.book = OrderBook(operator, network, former)
+    The token's orders have a file of their own, so that a start without `p2p.operator` overwrites no revocation.
+    """
+
+    def __init__(self, state: Path, book: OrderBook) -> None:
+        """Load the saved signed orders into `book`. Raises StoreError if a file exists but cannot be read."""
+        self.book = book
         self.error: str | None = None  # of the last save
-        self._file = state / f"orders-{network.hex()[:8]}"
+        self._file = of_token = state / f"token-orders-{book.network.hex()[:8]}"
         self._written: bytes | None = None
-        self._load()
+        if book.has_operator_key:
+            self._file = state / f"orders-{book.network.hex()[:8]}"
+            self._load(self._file)
+        if book.token_key is not None:
+            self._load(of_token)
 
     def save(self, raws: Iterable[bytes]) -> bool:
         """Overwrite the file and its second copy with the given signed orders; return True on success."""
@@ -65,14 +75,12 @@ class OrderFile:
         if self._written is not None:
             keep_copy(self._file, self._written)
 
-    def _load(self) -> None:
-        for number, line in enumerate(_read_lines(self._file), 1):
+    def _load(self, file: Path) -> None:
+        for number, line in enumerate(_read_lines(file), 1):
             try:
                 self.book.restore(bytes.fromhex(line))
             except ValueError, ProtocolError:
-                logger.error(
-                    "line %d of %s is ignored: it is damaged, or not signed with the operator key", number, self._file
-                )
+                logger.error("line %d of %s is ignored: it is damaged, or signed with another key", number, file)
 
 
 def _read_lines(file: Path) -> list[str]:
@@ -94,6 +102,13 @@ def _read_lines(file: Path) -> list[str]:
                 write_whole(file, content)
     keep_copy(file, content or None)
     return content.decode().split()
+
+
+def load_orders(state: Path, keyring: Keyring, operator: PeerId | None, terms: Terms) -> OrderFile:
+    """Load the saved orders of a node that trusts this operator key, or else the token. Raises StoreError."""
+    token_key = Identity(keyring.secret(f"job {TOKEN_KEY}")).peer_id
+    former = record_operator(state, keyring.network, operator, terms.operator) if operator else ()
+    return OrderFile(state, OrderBook(operator or token_key, keyring.network, former, token_key))
 
 
 def record_operator(state: Path, network: bytes, operator: PeerId, of_token: PeerId | None) -> list[PeerId]:
@@ -122,7 +137,7 @@ class SignedOrdersDriver:
 
     def __init__(self, governance: SignedOrders, file: OrderFile, driver: GossipDriver, *, guards_routes: bool) -> None:
         self.book = governance.book
-        self.approvals = Approvals(governance.book, guards_routes)
+        self.approvals = Approvals(self.book, guards_routes) if self.book.has_operator_key else None
         self._orders = governance
         self._file = file
         self._driver = driver
@@ -134,6 +149,11 @@ class SignedOrdersDriver:
     def save_error(self) -> str | None:
         """The reason why the signed orders could not be saved on disk."""
         return self._file.error
+
+    @property
+    def is_open(self) -> bool:
+        """See `SignedOrders.is_open`."""
+        return self._orders.is_open
 
     def drafts(self, reconciler: ReconcilerDriver) -> OrderPreview:
         """Return the object (`OrderPreview`) that gives CLI commands the data for an order before they sign it."""

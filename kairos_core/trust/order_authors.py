@@ -13,10 +13,7 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 
 from kairos_core.model import PeerId
-from kairos_core.trust.signed_orders import ROLE, SEAL, Order, OrderBook
-
-AUTHOR = "author"
-"""The field of a body, and the kind of the order `<kind>/<subject> {author, until}` that goes with another."""
+from kairos_core.trust.signed_orders import AUTHOR, ROLE, SEAL, Order, OrderBook
 
 WITHDRAWAL_TIME = 7 * 86400
 """Seconds for which a separate author is kept. A machine that is offline for longer logs the order alone."""

@@ -12,6 +12,7 @@ is elected. Such a member
 from __future__ import annotations
 
 import hashlib
+from collections.abc import Callable
 from itertools import islice
 
 from kairos_core.errors import ProtocolError
@@ -45,8 +46,11 @@ MAX_COPIES_AT_ONCE = 32
 class OrderPublisher:
     """Keeps this node's store of signed orders (`OrderBook`) and the ledger in sync."""
 
-    def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId) -> None:
+    def __init__(self, ledger: Ledger, book: OrderBook, me: PeerId, is_open: Callable[[], bool] | None = None) -> None:
+        """With `is_open`, the book takes the ledger's orders only in `plan`, and only while that returns True."""
         self.book = book
+        self._is_open = is_open
+        self._waiting: dict[str, Entry] = {}  # by key
         self._me = me
         self._drops = ledger.drops
         self._copies: dict[bytes, dict[str, Entry]] = {}  # by signed order, then by key
@@ -71,6 +75,10 @@ class OrderPublisher:
 
         `living` is the number of live peers.
         """
+        if self._waiting and self._is_open and self._is_open():
+            while self._waiting:
+                entry = self._waiting.popitem()[1]
+                self._take(entry, entry.content)
         self.book.expire(unix_now)
         valid = dict.fromkeys(order.raw for order in self.book if not self.book.is_inherited(order))
         missing = (raw for raw in valid if not self._publishers(raw, unix_now))
@@ -98,10 +106,16 @@ class OrderPublisher:
         if raw is None:
             return
         if not stands:
+            self._waiting.pop(entry.key, None)
             copies = self._copies.get(raw, {})
             if copies.pop(entry.key, None) and not copies:
                 del self._copies[raw]
-            return
+        elif self._is_open is None or entry.author == self._me:
+            self._take(entry, raw)
+        else:
+            self._waiting[entry.key] = entry
+
+    def _take(self, entry: Entry, raw: bytes) -> None:
         try:
             self.book.take(raw)
         except ProtocolError:

@@ -9,6 +9,9 @@ wins. No order undoes a revocation. Orders of unknown kinds are stored and forwa
 After the operator key is replaced, the orders that a node has saved stay in force there as *inherited* ones. Otherwise
 it would forget its revocations and fall back to the first secret. A former key may be stolen, so its orders are never
 accepted from the network, and any order of the current key replaces an inherited one.
+
+In a network without an operator key, a key that is derived from the token signs. Every member has that key, so it signs
+only values, and locks nobody out. Its orders are inherited like a former key's when the network gets an operator key.
 """
 
 from __future__ import annotations
@@ -36,6 +39,13 @@ OPERATOR = "operator"  # <peer id> {until}: this bridge gets the kubeconfig
 GUEST = "guest"  # <public key> {name, routes, allow}: this stock WireGuard peer may use the VPN
 ROUTES = "routes"  # <peer id> {routes}: this node may advertise these subnets
 VALUE = "value"  # <key> {value}: a signed value, which no member can change; an empty body withdraws it
+AUTHOR = "author"  # <kind>/<subject> {author, until}: who has given an order whose body cannot say so
+
+ADOPTING_TOKEN = "operator/token-adoption"  # noqa: S105 - a name
+"""The signed value that exists while `kairos operator adopt` takes over the token's orders."""
+
+TOKEN_KEY = "backup"  # noqa: S105 - a name
+"""The purpose for which `JobHost.network_secret` gives the token's key. Stored backups depend on this word."""
 
 FORMAT = 1
 MAX_ORDER = 16_000
@@ -117,12 +127,19 @@ def revoked_at(order: Order) -> float:
 class OrderBook:
     """Stores a network's verified signed orders. The result does not depend on the sequence in which they arrive."""
 
-    def __init__(self, operator: PeerId, network: bytes, former: Iterable[PeerId] = ()) -> None:
-        """Create an empty store of signed orders. `former` lists the operator keys trusted before `operator`."""
+    def __init__(
+        self, operator: PeerId, network: bytes, former: Iterable[PeerId] = (), token_key: PeerId | None = None
+    ) -> None:
+        """Create an empty store of signed orders. `former` lists the operator keys trusted before `operator`.
+
+        In a network without an operator key, `operator` is the `token_key`.
+        """
         self.operator = operator
+        self.token_key = token_key
         self.network = network
         self.former = tuple(key for key in former if key != operator)
         self._inherited: set[bytes] = set()
+        self._from_token: set[bytes] = set()  # of the inherited ones
         self.revoked: frozenset[PeerId] = frozenset()
         self.version = 0
         """Increases with each change, so that callers can detect changes."""
@@ -133,6 +150,11 @@ class OrderBook:
 
     def __iter__(self) -> Iterator[Order]:
         return (order for orders in self._orders.values() for order in orders.values())
+
+    @property
+    def has_operator_key(self) -> bool:
+        """False if the token's key signs."""
+        return self.operator != self.token_key
 
     def of(self, kind: str) -> Mapping[str, Order]:
         """Return the signed orders of one kind, keyed by their subject."""
@@ -156,17 +178,31 @@ class OrderBook:
         """Return True if this stored order was signed with a former operator key."""
         return order.raw in self._inherited
 
-    def restore(self, raw: bytes) -> None:
-        """Load a signed order from this node's disk, even if a former operator key signed it. Raises ProtocolError.
+    def inherited_from_token(self) -> list[Order]:
+        """Return the orders that remain from the time without an operator key."""
+        return [order for order in self if order.raw in self._from_token] if self._from_token else []
 
-        Never call this method with data from a peer.
+    def is_signed_by_token(self, raw: bytes) -> bool:
+        """Return True for an order that the token's key has signed, and may sign. Raises ProtocolError."""
+        return self.token_key is not None and self._is_signed(self.token_key, raw)
+
+    def restore(self, raw: bytes) -> None:
+        """Load a signed order from this node's disk, even if a former key has signed it. Raises ProtocolError.
+
+        Never call this method with data from a peer that may have such a key, and is not a master.
         """
-        if not any(self._is_signed(key, raw) for key in self.former):
+        try:
             self.take(raw)
-            return
-        order = decode_order(raw)
+        except ProtocolError:
+            if self.is_signed_by_token(raw):
+                self._from_token.add(raw)
+            elif not any(self._is_signed(key, raw) for key in self.former):
+                raise
+            self._inherit(decode_order(raw))
+
+    def _inherit(self, order: Order) -> None:
         if order.kind != OPERATOR and self.get(order.kind, order.subject) is None:  # a grant ends with its key
-            self._inherited.add(raw)
+            self._inherited.add(order.raw)
             self._keep(order)
 
     def check(self, raw: bytes) -> Order | None:
@@ -200,6 +236,8 @@ class OrderBook:
             self.version += 1
 
     def _is_signed(self, key: PeerId, raw: bytes) -> bool:
+        if key == self.token_key and decode_order(raw).kind not in (VALUE, AUTHOR):
+            return False
         return is_signed_by(key, _CONTEXT + self.network + raw[:-SIGNATURE], raw[-SIGNATURE:])
 
     def _keep(self, order: Order) -> None:

@@ -3,6 +3,7 @@ import dataclasses
 import json
 import re
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -199,7 +200,7 @@ def test_with_an_operator_key_the_api_token_gets_no_kubeconfig(agent: ServedNode
     agent.control.config = "kind: Config\n"
     token = {"Authorization": f"Bearer {agent.token}"}
     assert agent.ask("GET", "/api/v1/kubeconfig", headers=token, tcp=True).status == 200
-    monkeypatch.setattr(agent.control, "order_book", object)
+    monkeypatch.setattr(agent.control, "order_book", lambda: SimpleNamespace(has_operator_key=True))
     assert agent.ask("GET", "/api/v1/kubeconfig", headers=token, tcp=True).code == "sign_in"
     assert agent.ask("GET", "/api/v1/kubeconfig").status == 200
 

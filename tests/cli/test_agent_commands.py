@@ -249,7 +249,7 @@ def test_doctor_prints_the_fix_and_exits_with_1_on_a_problem(agent: ServedNode) 
     first, *key_note = well.stdout.splitlines()
     assert first == "ok     clock: the clock is right"
     assert key_note[0].startswith("note   operator key:")
-    assert "upgrades" in key_note[0]
+    assert "revoke" in key_note[0]
     assert well.stderr == "Found no problems, and 1 note.\n"
     agent.control.findings = (Finding("one cluster", Severity.WRONG, "two", "kairos cluster adopt k-2"),)
     ill = CliRunner().invoke(doctor_command.doctor, ["--api", agent.unix])

@@ -53,7 +53,7 @@ def test_a_removed_machine_can_still_be_revoked_by_its_name() -> None:
 def test_the_plan_says_what_is_lost_with_the_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     subject = {"peer": PEER, "name": "stolen", "is_master": True, "is_me": False, "alive": True, "values": []}
     signer = SimpleNamespace(other_cluster=lambda _: "", client=fake_signer().client)
-    monkeypatch.setattr(revoke.Signer, "require", lambda *_: signer)
+    monkeypatch.setattr(revoke.Signer, "require_operator_key", lambda *_: signer)
     monkeypatch.setattr(revoke, "_find", lambda *_: subject)
     monkeypatch.setattr(revoke, "_plan", lambda *_: None)
     monkeypatch.setattr(revoke, "warn_of_losses", lambda _, peer: click.echo(f"lost with {peer}"))
@@ -67,7 +67,7 @@ def test_the_plan_promises_a_permanent_ban_only_for_a_node(monkeypatch: pytest.M
     others = client.get
     client.get = lambda *path: [{"peer": PEER, "kind": kind}] if path == ("machines",) else others(*path)
     signer = SimpleNamespace(other_cluster=lambda _: "", client=client)
-    monkeypatch.setattr(revoke.Signer, "require", lambda *_: signer)
+    monkeypatch.setattr(revoke.Signer, "require_operator_key", lambda *_: signer)
     monkeypatch.setattr(revoke, "_find", lambda *_: subject)
     monkeypatch.setattr(revoke, "_plan", lambda *_: None)
     monkeypatch.setattr(revoke, "key_holder_reason", lambda *_: "")

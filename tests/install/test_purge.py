@@ -17,6 +17,7 @@ from kairos_core.errors import EngineError, StoreError
 from kairos_core.interfaces import Network, NetworkHost
 from kairos_core.model import EngineState, PeerId
 from kairos_core.runtime.signed_orders_driver import OrderFile
+from kairos_core.trust.signed_orders import OrderBook
 from kairos_testing.engines import PLAN, FakeEngine
 
 
@@ -54,7 +55,9 @@ def test_purge_says_once_what_it_has_deleted_in_a_directory_that_stays(state: Pa
 
 
 def test_purge_keeps_files_whose_names_only_resemble_agent_files(state: Path, tmp_path: Path) -> None:
-    assert OrderFile(state, bytes(range(32)), PeerId(bytes(32))).save([b"an order"])
+    key = PeerId(bytes(32))
+    assert OrderFile(state, OrderBook(key, bytes(range(32)))).save([b"an order"])
+    assert OrderFile(state, OrderBook(key, bytes(range(32)), token_key=key)).save([b"an order"])
     ours = (
         "roll-00010203",
         ".orders-00010203.0123456789ab",

@@ -18,6 +18,7 @@ from kairos_core.node.ready import Ready
 from kairos_core.node.reconciler import Observation, Sources
 from kairos_core.node.replica import Replica
 from kairos_core.node.state_machine import PureNode
+from kairos_core.trust.signed_orders import OrderBook
 from kairos_testing.transports import token_for_test
 
 BLANK = DurableState("inc")
@@ -36,7 +37,8 @@ def node() -> PureNode:
     replica = Replica(gossip, NetworkTime())
     replica.tick(0.0, 1.8e9)
     rules = Rules("kairos", incarnation="inc", quorum=1, nodes_to_start=1, expected=1)
-    node = PureNode(replica, Spec("edge-1", rules), BLANK, Sources(Random(2)))
+    book = OrderBook(replica.me, keyring.network, token_key=replica.me)
+    node = PureNode(replica, Spec("edge-1", rules), BLANK, Sources(Random(2)), book)
     node.start()
     now = step(node).actions.wake_at
     replica.tick(now, 1.8e9 + now)

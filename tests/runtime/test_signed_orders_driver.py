@@ -8,7 +8,7 @@ from kairos_core.crypto.identity import Identity
 from kairos_core.errors import StoreError
 from kairos_core.node.signed_orders import SignedOrders
 from kairos_core.runtime.signed_orders_driver import OrderFile, SignedOrdersDriver, record_operator
-from kairos_core.trust.signed_orders import ROLE, Order, sign_order
+from kairos_core.trust.signed_orders import REVOKE, ROLE, VALUE, Order, OrderBook, sign_order
 from kairos_testing.disks import DAMAGES
 
 KEY, NETWORK = Identity(b"k" * 32), bytes(16)
@@ -16,7 +16,7 @@ RAWS = [sign_order(Order(ROLE, subject, 1), KEY, NETWORK).raw for subject in "ab
 
 
 def opened(state):
-    return OrderFile(state, NETWORK, KEY.peer_id)
+    return OrderFile(state, OrderBook(KEY.peer_id, NETWORK))
 
 
 def raws(holder):
@@ -78,13 +78,30 @@ def test_saved_signed_orders_survive_two_changes_of_the_operator_key(tmp_path):
     second, third = Identity(b"2" * 32), Identity(b"3" * 32)
 
     def start(key):
-        return OrderFile(tmp_path, NETWORK, key.peer_id, record_operator(tmp_path, NETWORK, key.peer_id, KEY.peer_id))
+        former = record_operator(tmp_path, NETWORK, key.peer_id, KEY.peer_id)
+        return OrderFile(tmp_path, OrderBook(key.peer_id, NETWORK, former))
 
     start(KEY).save(RAWS)
     file, later = start(second), sign_order(Order(ROLE, "c", 1), second, NETWORK).raw
     unknown = sign_order(Order(ROLE, "d", 1), Identity(b"4" * 32), NETWORK).raw
     file.save([*raws(file), later, unknown])
     assert raws(start(third)) == [*RAWS, later]
+
+
+def test_the_tokens_orders_outlast_an_added_key_and_a_start_without_that_key_loses_no_revocation(tmp_path):
+    token = Identity(b"t" * 32)
+
+    def start(key):
+        return OrderFile(tmp_path, OrderBook(key.peer_id, NETWORK, token_key=token.peer_id))
+
+    value = sign_order(Order(VALUE, "colour", 1, {"value": "red"}), token, NETWORK)
+    revocation = sign_order(Order(REVOKE, str(KEY.peer_id), 1), KEY, NETWORK).raw
+    start(token).save([value.raw])
+    assert start(KEY).book.inherited_from_token() == [value]
+    start(KEY).save([value.raw, revocation])
+    assert raws(start(token)) == [value.raw]
+    start(token).save([value.raw])
+    assert raws(start(KEY)) == [value.raw, revocation]
 
 
 class SlowDisk:

@@ -48,6 +48,16 @@ def test_a_malicious_member_cannot_suppress_a_signed_order(value):
     assert member.planned() == [SECOND.raw]
 
 
+def test_an_order_in_the_ledger_waits_while_the_node_takes_none():
+    member, is_open = Member(1), False
+    book = OrderBook(KEY.peer_id, NETWORK)
+    member.publisher = OrderPublisher(member.ledger, book, member.identity.peer_id, lambda: is_open)
+    member.ledger.take(*Member(2).give(FIRST), NOW)
+    assert (member.planned(), list(book)) == ([], [])
+    is_open = True
+    assert (member.planned(), list(book)) == ([], [FIRST])
+
+
 def test_a_full_ledger_still_accepts_one_copy_of_a_new_signed_order(monkeypatch):
     monkeypatch.setattr(quota, "MAX_ENTRIES", -quota.RESERVED_ENTRIES)
     member = Member(1)

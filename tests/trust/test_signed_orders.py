@@ -71,3 +71,20 @@ def test_a_token_whose_operator_key_was_damaged_in_copying_is_rejected(change):
     text = base64.b64decode(format_token(new_token(Random(1).choice, operator=KEY.peer_id))).decode()
     with pytest.raises(ConfigError, match=r"kairos\.operator"):
         parse_token(base64.b64encode(text.replace(*change).encode()).decode())
+
+
+@pytest.mark.parametrize("kind", ["revoke", "era", "role", "generation", "operator", "a later kind"])
+def test_the_token_signs_no_order_that_could_lock_a_member_out(kind):
+    raw = sign_order(Order(kind, "a", 1), KEY, NETWORK).raw
+    for operator in (KEY.peer_id, Identity(b"o" * 32).peer_id):
+        book = OrderBook(operator, NETWORK, token_key=KEY.peer_id)
+        for accept in (book.take, book.restore):
+            with pytest.raises(ProtocolError):
+                accept(raw)
+
+
+def test_a_value_of_the_token_is_taken_only_without_an_operator_key():
+    order = sign_order(Order("value", "a", 1, {"value": 1}), KEY, NETWORK)
+    assert OrderBook(KEY.peer_id, NETWORK, token_key=KEY.peer_id).take(order.raw) == order
+    with pytest.raises(ProtocolError):
+        OrderBook(Identity(b"o" * 32).peer_id, NETWORK, token_key=KEY.peer_id).take(order.raw)

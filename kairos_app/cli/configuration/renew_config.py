@@ -79,7 +79,8 @@ def renewed_config(file: Path, client: ApiClient) -> str:
     text = "".join(text for _, text in documents)
     if old not in text:
         raise ConfigError(f"the token in {file} spans several lines, so it cannot be replaced. Write it on one line")
-    return text.replace(old, _renewed_token(old, file, Signer.require(client, "put the current secret into a file")))
+    signer = Signer.require_operator_key(client, "put the current secret into a file")
+    return text.replace(old, _renewed_token(old, file, signer))
 
 
 def _renewed_token(old: str, file: Path, signer: Signer) -> str:

@@ -50,8 +50,8 @@ def examine_operator_key(client: ApiClient) -> Iterator[Finding]:
             yield Finding(
                 "operator key",
                 Severity.NOTE,
-                "this network has none, so anyone with its token has full control. A key adds upgrades, "
-                "applied settings, notifications, HTTPS, and the revocation of machines",
+                "this network has none, so anyone with its token has full control. With a key, you can "
+                "revoke a stolen machine",
                 Remedy(
                     f"follow {ADDING_A_KEY}, which begins with: ",
                     Command("kairos operator create"),

@@ -37,7 +37,9 @@ def fetch_granted(
         return None
     if disagreement.masters == Difference.OTHER_KEY:  # waiting would not help either
         raise ControlError(f"{NOT_TRUSTED}: {disagreement.message}")
-    if book is None or disagreement.masters == Difference.NO_KEY or book.get(OPERATOR, me["peer"]):
+    if book is None or not book.has_operator_key:
+        return None
+    if disagreement.masters == Difference.NO_KEY or book.get(OPERATOR, me["peer"]):
         return None  # a master without a key shares it with every bridge
     signer = Signer.require(client, "get the kubeconfig through a bridge (root on a master needs no key)")
     signer.send(signer.sign(OPERATOR, me["peer"], {"until": int(time.time()) + GRANT_DURATION}))

@@ -59,7 +59,7 @@ def admit(  # noqa: PLR0913 - one parameter for each option
         else:
             click.echo(_table(waiting) if waiting else "No machine is pending approval at this agent.")
         return
-    signer = Signer.require(client, "admit a machine")
+    signer = Signer.require_operator_key(client, "admit a machine")
     eras = signer.current_eras()
     if not eras.lineage.heads and not state["needs_approval"]:
         raise ControlError(

@@ -144,7 +144,7 @@ def confirm(node: str, api: str | None) -> None:
     client = ApiClient(api)
     if restore_masters(client, node):
         return
-    signer = Signer.require(client, "confirm a cluster")
+    signer = Signer.require_operator_key(client, "confirm a cluster")
     draft = signer.subject(node)["cluster"]
     if draft is None:
         raise ControlError(f"{node} is not in a cluster. Name a machine that runs Kubernetes: kairos role list")

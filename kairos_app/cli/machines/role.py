@@ -194,7 +194,7 @@ def spare(node: str, undo: bool, api: str | None) -> None:
     from kairos_app.cli.signing import Signer
     from kairos_core.trust.signed_orders import LEAD
 
-    signer = Signer.require(ApiClient(api), "name a spare")
+    signer = Signer.require_operator_key(ApiClient(api), "name a spare")
     peer = signer.subject(node)["peer"]
     if not undo:
         check_new_master(api, peer, node)

@@ -12,7 +12,7 @@ From step 2 to the end, the signed value `ADOPTING` lets the status report that 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
 
@@ -44,7 +44,7 @@ from kairos_core.trust.secret_versions import (
     is_adoption_unfinished,
     orders_to_adopt,
 )
-from kairos_core.trust.signed_orders import VALUE, OrderBook, sign_order
+from kairos_core.trust.signed_orders import VALUE, Order, OrderBook, sign_order
 
 ADOPTED = "operator/adopted"
 """The signed value that names the key whose adoption is complete."""
@@ -53,14 +53,18 @@ RESTART_TIME = 300.0
 """Seconds for an agent to start, and then for the master to hear of it. A Raspberry Pi may need a minute."""
 
 _PURPOSE = "adopt the orders of a former key"
-_NOT_REPLACED = "the operator key has not been replaced. First run: kairos operator create --replace"
+_NOT_REPLACED = (
+    "the operator key has not been replaced, and no order has the token's signature. To replace the key, first run: "
+    "kairos operator create --replace"
+)
 _NAME_MACHINES = "Name all machines: kairos operator adopt USER@HOST..."
 
-_ALWAYS_EXPOSED = (
-    Exposure(
-        "Their logins on the machines, unless you have removed them. Root on a machine can undo all of this.",
-        "On each machine, remove their SSH keys, accounts and sudo rights, and change the passwords that they know",
-    ),
+_LOGINS = Exposure(
+    "Their logins on the machines, unless you have removed them. Root on a machine can undo all of this.",
+    "On each machine, remove their SSH keys, accounts and sudo rights, and change the passwords that they know",
+)
+
+_KUBERNETES = (
     Exposure(
         "The cluster's admin certificate, and the keys of its CA from any earlier backup. Kubernetes cannot revoke "
         "them. They work from wherever port 6443 can be reached: a pod, a guest with that right, an elastic IP, or the "
@@ -213,7 +217,7 @@ def _is_adopted_in_network(api: str | None, operator: PeerId) -> bool:
 
 def adopt_through(client: ApiClient, options: Options) -> None:
     """Sign an agent's inherited orders again, and rotate the network's secret. Raises KairosError."""
-    signer = Signer.require(client, _PURPOSE)
+    signer = Signer.require_operator_key(client, _PURPOSE)
     book = signer.book
     if successor_of(book.operator):
         raise ControlError(f"nothing was changed, because this agent still trusts the former key. {_NAME_MACHINES}")
@@ -237,8 +241,7 @@ def adopt_through(client: ApiClient, options: Options) -> None:
         f"The new operator key will sign the {len(inherited)} order(s) below again (previous key: "
         f"{', '.join(key.short for key in book.former)}):"
     )
-    for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in inherited):
-        click.echo(f"  {printable(line)}")
+    print_orders(inherited)
     for line in plan.lines if plan else ():
         click.echo(line)
     advice = (
@@ -247,14 +250,32 @@ def adopt_through(client: ApiClient, options: Options) -> None:
     )
     confirm("Are these orders and machines yours?", yes=options.yes, advice=advice)
     signer.set_value(ADOPTING, adoption_id(book))
-    latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
-    copies = (replace(order, serial=min(order.serial, latest)) for order in inherited)
-    signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
+    sign_again(signer, inherited)
     if plan is not None:
         rotate(signer, plan, options.timeout)
     signer.set_value(ADOPTED, str(book.operator))
     click.echo("The orders of the previous operator key are now signed with the new operator key.")
     _update_cluster_file(book)
+
+
+def print_orders(orders: Sequence[Order]) -> None:
+    """Print the orders that the user is about to sign again."""
+    for line in sorted(f"{order.kind} {order.subject} {dict(order.body)}" for order in orders):
+        click.echo(f"  {printable(line)}")
+
+
+def sign_again(signer: Signer, orders: Sequence[Order]) -> None:
+    """Sign a former key's orders with the present one, and send them. Raises ControlError."""
+    latest = int(time.time() * 1000)  # a stolen key may have signed a serial that no later order could exceed
+    copies = (replace(order, serial=min(order.serial, latest)) for order in orders)
+    signer.send(*(sign_order(order, signer.key, signer.network) for order in copies))
+
+
+def print_exposures(heading: str, exposures: Iterable[Exposure]) -> None:
+    """Print what the holder of a former key still has."""
+    click.echo(f"\n{heading}")
+    for each in exposures:
+        click.echo(f"- {printable(each.what)}\n    {printable(each.remedy)}")
 
 
 def _update_cluster_file(book: OrderBook) -> None:
@@ -302,7 +323,7 @@ def finish(api: str | None) -> None:
     change = KeyChange(api=api)
     try:
         change_key(change)
-        signer = Signer.require(client, _PURPOSE)
+        signer = Signer.require_operator_key(client, _PURPOSE)
         if is_adoption_unfinished(signer.book):
             signer.set_value(ADOPTING, None)
     except KairosError as error:
@@ -311,9 +332,7 @@ def finish(api: str | None) -> None:
             "continue, run: kairos operator adopt"
         ) from None
     finally:
-        click.echo("\nWhoever has the former key still has:")
-        for each in _exposures(client, change):
-            click.echo(f"- {printable(each.what)}\n    {printable(each.remedy)}")
+        print_exposures("Whoever has the former key still has:", _exposures(client, change))
     click.echo(
         "\nGive the remaining administrators and pipelines the new recovery phrase and the cluster's file. "
         "Administrators type the phrase into: kairos operator recover --replace"
@@ -323,7 +342,8 @@ def finish(api: str | None) -> None:
 def _exposures(client: ApiClient, change: KeyChange) -> Iterator[Exposure]:
     yield from _other_machines(client)
     yield from _other_clusters()
-    yield from _ALWAYS_EXPOSED
+    yield _LOGINS
+    yield from _KUBERNETES
     if client.status()["has_external_datastore"]:
         yield _DATABASE
     yield from find_exposures(change)

@@ -29,13 +29,14 @@ from kairos_app.cli.options import api_option, complete_nodes, json_option
 from kairos_app.cli.output import format_columns, print_json, print_result
 from kairos_app.cli.progress import yes_option
 from kairos_app.cli.security import key_replacement
+from kairos_app.cli.security.added_key import adopt_token_orders
 from kairos_app.cli.security.rotate import CONFIRMATION_TIME, secret_no_wait_option, secret_timeout_option
-from kairos_app.cli.signing import read_book
+from kairos_app.cli.signing import read_book, too_old_for_token
 from kairos_app.health.operator_keys import ADDING_A_KEY
 from kairos_core.crypto.identity import Identity
 from kairos_core.errors import ConfigError, ControlError
-from kairos_core.trust.order_authors import AUTHOR, Author, author_of
-from kairos_core.trust.signed_orders import Order
+from kairos_core.trust.order_authors import Author, author_of
+from kairos_core.trust.signed_orders import AUTHOR, Order
 
 NEXT_STEP = """\
 The machines still obey the former key. To end that:
@@ -117,9 +118,7 @@ def orders(api: str | None, as_json: bool = False) -> None:
         click.echo("Warning: no machine of the cluster answers, so this list may be incomplete.", err=True)
     book = read_book(client)
     if book is None:
-        raise ControlError(
-            f"this network has no operator key, so there are no signed orders. To add one, follow {ADDING_A_KEY}"
-        )
+        raise ControlError(too_old_for_token(["this machine"]))
     listed = sorted((order for order in book if order.kind != AUTHOR), key=lambda order: (order.kind, order.subject))
     rows = [_order_row(order, author_of(order, book)) for order in listed]
     if as_json:
@@ -170,8 +169,12 @@ def adopt(  # noqa: PLR0913 - one for each option
     to run the command again.
 
     Without HOST, first set p2p.operator on each machine yourself, and give --api the agent of a master that you trust.
+
+    If the network had no operator key before, name no HOST. The key then takes over what the token has signed.
     """
     options = key_replacement.Options(without=without, yes=yes, timeout=0 if no_wait else timeout)
+    if not (hosts or without) and adopt_token_orders(api, yes=yes):
+        return
     if hosts:
         key_replacement.adopt_over_ssh(hosts, api, options)
     else:

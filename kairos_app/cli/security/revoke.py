@@ -93,7 +93,7 @@ def revoke(  # noqa: PLR0913 - one for each option
 
     This does not lock out an administrator's laptop. Only a new operator key does: kairos operator create --replace
     """
-    signer = Signer.require(ApiClient(api), "revoke a machine")
+    signer = Signer.require_operator_key(ApiClient(api), "revoke a machine")
     subject = _find(signer, node)
     other = signer.other_cluster(subject)
     if other and not (force and is_peer_id(node)):  # a stolen machine can report any network id

@@ -76,7 +76,7 @@ def rotate_command(  # noqa: PLR0913 - one parameter for each option
     Every member receives the new secret; offline members receive it when they return. Copies of the old cloud-config no
     longer allow a machine to join.
     """
-    signer = Signer.require(ApiClient(api), "rotate the network's secret")
+    signer = Signer.require_operator_key(ApiClient(api), "rotate the network's secret")
     left_out = find_members(signer.client, without)
     plan = plan_rotation(signer, {PeerId.parse(row["peer"]) for row in left_out}, force=force)
     if left_out:

@@ -85,7 +85,7 @@ def ensure_https(client: ApiClient, host: str, *, offers_trust: bool = True, yes
     with _errors_as_notes():
         if _has_certificate(client, host) and not _certificates(client):  # from another CA
             return
-        if _is_due(client) and read_operator_keys():
+        if _is_due(client) and (read_operator_keys() or client.get("orders")["operator"] is None):
             with _errors_as_notes():
                 _sign_authority(client, WAIT)
                 _wait_for(lambda: _is_signing(client, host), f"the certificate of {host}", WAIT)

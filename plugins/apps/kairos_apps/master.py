@@ -158,8 +158,8 @@ class IngressPublisher:
     def _problems_of_the_ca(self, issuer: Issuer | None) -> list[Problem]:
         if issuer is None:
             return []
-        if self._certificates().get("operator") != str(self._host.operator):
-            message = "the root CA for HTTPS belongs to a former operator key"
+        if self._certificates().get("operator") != str(self._host.signing_key):
+            message = "the root CA for HTTPS belongs to a former key"
             return [Problem(message, ENABLE, code="https-root-outdated"), *issuer.problems]
         return issuer.problems
 
@@ -177,7 +177,7 @@ class IngressPublisher:
         before = None
         async for _ in host.changes():
             names = (self._reserved_names(), self._internal_addresses()) if self.states else None
-            state = host.kubeconfig is None, responsible_master(host)[0], self._certificates(), host.operator, names
+            state = host.kubeconfig is None, responsible_master(host)[0], self._certificates(), names
             if state != before:
                 before = state
                 self._changed.set()

@@ -61,9 +61,9 @@ async def approve_files(bridge: Bridge, cluster: str, files: Mapping[str, Sequen
 
     def sign() -> None:
         with closing(ApiClient(bridge.api)) as client:
-            if signer := Signer.find(client, "approve the files of k3s"):
-                for architecture, paths in files.items():
-                    signer.set_value(f"fleet-release/{cluster}/{architecture}", [sha256_of(each) for each in paths])
+            signer = Signer.require(client, "approve the files of k3s")
+            for architecture, paths in files.items():
+                signer.set_value(f"fleet-release/{cluster}/{architecture}", [sha256_of(each) for each in paths])
 
     try:
         await asyncio.to_thread(sign)

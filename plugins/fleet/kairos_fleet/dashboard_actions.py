@@ -26,7 +26,6 @@ def follow_rollout(get: Callable[..., Any], values: Mapping[str, str], *, kind: 
     raise ControlError("another rollout has replaced this one before all machines had changed")
 
 
-_action = partial(DashboardAction, needs_key=True)
 _optional = partial(ActionParameter, is_optional=True)
 
 _NODE = ActionParameter("node")
@@ -45,11 +44,11 @@ _follow_upgrade = partial(follow_rollout, kind="kubernetes")
 ACTIONS = (
     DashboardAction("backup", "backup create"),
     DashboardAction("restore", "restore", has_plan=True),
-    _action("logs", "logs", (_NODE, *_LOG), is_read_only=True),
-    _action("restart", "restart", (_NODE, _TARGET), has_plan=True, follow=_follow_restart),
-    _action("upgrade-kubernetes", "upgrade kubernetes", _RELEASE, has_plan=True, follow=_follow_upgrade),
-    _action("pause-rollout", "rollout pause", (_KIND,)),
-    _action("resume-rollout", "rollout resume", (_KIND,), follow=follow_rollout),
-    _action("abort-rollout", "rollout abort", (_KIND,)),
-    _action("undo-rollout", "rollout undo", (_KIND,), has_plan=True, follow=follow_rollout),
+    DashboardAction("logs", "logs", (_NODE, *_LOG), is_read_only=True),
+    DashboardAction("restart", "restart", (_NODE, _TARGET), has_plan=True, follow=_follow_restart),
+    DashboardAction("upgrade-kubernetes", "upgrade kubernetes", _RELEASE, has_plan=True, follow=_follow_upgrade),
+    DashboardAction("pause-rollout", "rollout pause", (_KIND,)),
+    DashboardAction("resume-rollout", "rollout resume", (_KIND,), follow=follow_rollout),
+    DashboardAction("abort-rollout", "rollout abort", (_KIND,)),
+    DashboardAction("undo-rollout", "rollout undo", (_KIND,), has_plan=True, follow=follow_rollout),
 )

@@ -80,7 +80,7 @@ class Fleet:
         # The process ID would not identify this run: an agent that is not a service restarts with exec.
         self.agent_run = secrets.token_hex(8)
         self.directory = host.state_directory / "fleet" / scope
-        self.settings = settings
+        self.settings = settings = settings.for_token(host)
         self._offsite = offsite
         # Guards the beginning and the end of a trial. A rollout and a first start of Kubernetes may both want one.
         self.trial_lock = threading.Lock()

@@ -1,7 +1,6 @@
 """The requests that the restore, move and grow commands send to a node, and the progress that nodes publish. No I/O.
 
-A request is a value that the operator key has signed, or a plain value in a network without that key. There is one per
-cluster, and it is valid in one generation only.
+There is one request per cluster, and it is valid in one generation only.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any
 
+from kairos_core import JobHost
 from kairos_sdk.errors import OperationError
 
 PREFIX = "fleet/prepare/"
@@ -171,3 +171,8 @@ class Progress:
         """Parse the restore progress that another node has published. A field of the wrong type gets its default."""
         defaults = asdict(cls())
         return cls(**{name: value[name] for name, each in defaults.items() if type(value.get(name)) is type(each)})
+
+
+def read_requests(host: JobHost, prefix: str) -> Mapping[str, Any]:
+    """Return what `Session.set_value` has written. Without an operator key it is not signed, as 0.9.0 expects."""
+    return host.values(prefix) if host.operator is None else host.signed_values(prefix)

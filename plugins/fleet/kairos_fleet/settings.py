@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Literal, get_args
 
-from kairos_core import Settings, setting
+from kairos_core import JobHost, Settings, setting
 
 NAME = "fleet"
 """The name of the job and of the peer service."""
 
 Ability = Literal["kubernetes", "agent", "settings", "restart", "logs", "doctor", "certificates"]
 """The things that the operator, or the agent itself, can do on a machine from afar."""
+
+WHY_REFUSED = "its p2p.fleet.refuse lists {}, or it has neither Kubernetes nor an operator key"
+"""The reason why a machine does not accept something."""
 
 FILES = "files"
 """The feature of an agent that knows `p2p.files`, and fetches the masters' files. 0.8.0 lacks it."""
@@ -35,6 +39,13 @@ class FleetSettings(Settings):
     def accepts(self) -> tuple[str, ...]:
         """The names of the remote operations that this machine allows."""
         return (*_FEATURES, *(each for each in get_args(Ability) if each not in self.refuse))
+
+    def for_token(self, host: JobHost) -> FleetSettings:
+        """Return these settings, refusing also what the token could not do to this machine through Kubernetes."""
+        if host.operator is not None or host.may_run_kubernetes:
+            return self
+        allowed = () if host.is_bridge else ("logs", "doctor")
+        return replace(self, refuse=(*self.refuse, *(each for each in get_args(Ability) if each not in allowed)))
 
 
 class BackupSettings(Settings):

@@ -15,8 +15,9 @@ from kairos_fleet.remote import own_settings, sources
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine
 
+from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import read_partial_config
-from kairos_core import ControlError, PeerId
+from kairos_core import ControlError, Identity, PeerId
 from kairos_core.config import parse_config
 from kairos_core.registry.registry import load_plugins
 from kairos_testing.agents import Network
@@ -40,7 +41,7 @@ def plan(old: Values, new: Values, answer: list[Any] | ControlError) -> tuple[st
         return {"caller": str(NODE.peer), "challenge": "", "session": "", "items": answer, "done": True}
 
     api: Any = SimpleNamespace(post=post, delete=lambda *_: None)
-    return plan_changes(RemoteClient(api, None), {NODE: (old, new)})[NODE]
+    return plan_changes(RemoteClient(Signer(api, None, Identity(bytes(32)))), {NODE: (old, new)})[NODE]
 
 
 @pytest.mark.integration

@@ -53,13 +53,11 @@ async def test_a_former_masters_backups_stay_valid_but_it_signs_no_further_one(n
     assert boss.backups.announcements.valid(planted.to_json())
 
 
-async def test_backups_that_every_member_opens_expire_with_the_first_one_for_an_operator_key(network) -> None:
+async def test_the_backups_from_before_an_operator_key_stay_beside_the_first_one_for_that_key(network) -> None:
     boss, one = await network.with_master("one")
     shared = token_key(boss).peer_id
-    await boss.take(recipient=shared), await boss.take(recipient=shared)
-    await network.until(lambda: len(one.held()) == 2)
-    private = await boss.take()
-    await network.until(lambda: boss.held() == one.held() == [private.id])
+    taken = [await boss.take(recipient=shared), await boss.take(recipient=shared), await boss.take()]
+    await network.until(lambda: set(boss.held()) == set(one.held()) == {each.id for each in taken})
 
 
 async def test_set_aside_data_is_kept_whole_and_opens_only_with_the_operator_key(tmp_path, monkeypatch) -> None:

@@ -14,6 +14,7 @@ from kairos_fleet.remote.request import MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import BackupSettings, FleetSettings
 
+from kairos_app.cli.signing import Signer
 from kairos_core import Identity, PeerId
 from kairos_sdk.errors import OperationError
 
@@ -158,7 +159,7 @@ async def test_a_signed_request_to_follow_a_log_has_a_time_limit(network, monkey
 def test_the_command_rejects_an_invalid_or_endless_answer(item: object, error: str) -> None:
     key = Identity(bytes(32))
     page = {"session": "s", "challenge": "c", "caller": str(key.peer_id), "items": [item]}
-    client = RemoteClient(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), key)
+    client = RemoteClient(Signer(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), None, key))
     machine = Machine(peer=key.peer_id, name="node")
     with pytest.raises(OperationError, match=error):
         client.doctor(machine, with_bundle=True)
@@ -170,6 +171,6 @@ def test_a_machines_finding_has_all_keys_and_only_the_commands_that_its_remedy_s
     key = Identity(bytes(32))
     texts = {"check": "disk", "verdict": "wrong", "message": "full", "remedy": "see: kairos doctor"}
     page = {"session": "s", "challenge": "c", "caller": str(key.peer_id), "items": [texts | sent], "done": True}
-    client = RemoteClient(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), key)
+    client = RemoteClient(Signer(SimpleNamespace(post=lambda *_: page, delete=lambda *_: None), None, key))
     findings, _ = client.doctor(Machine(peer=key.peer_id, name="node"), with_bundle=False)
     assert findings == [texts | {"code": "disk-full", "subject": "", "commands": ["kairos doctor"]}]

@@ -15,6 +15,7 @@ from kairos_fleet.restore_requests import Progress
 from kairos_app.api.client import Contact
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Identity, Snapshot
+from kairos_core.trust.signed_orders import OrderBook
 from kairos_sdk.blobs.store import Blob
 
 MASTER, WORKER = (Identity(bytes([number]) * 32).peer_id for number in (1, 2))
@@ -79,7 +80,11 @@ def listed(serial: int, *copies) -> Listed:
 def api(monkeypatch) -> FakeApi:
     api = FakeApi()
     monkeypatch.setattr(commands, "ApiClient", lambda _: api)
+    key = Identity(bytes(32))
+    book = OrderBook(key.peer_id, bytes(16), token_key=key.peer_id)
     monkeypatch.setattr(Signer, "find", lambda *_: None)
+    monkeypatch.setattr(Signer, "require", lambda client, _: Signer(client, book, key))
+    monkeypatch.setattr(Signer, "signed_values", lambda *_: {})
     monkeypatch.setattr(commands.Colleagues, "settle", lambda *_, **__: [])
     monkeypatch.setattr(BackupClient, "key", lambda *_: "key")
     monkeypatch.setattr(BackupClient, "listing", lambda _: [listed(2), listed(1, WORKER)])

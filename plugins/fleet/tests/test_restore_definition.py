@@ -34,7 +34,7 @@ def restore(monkeypatch, kind, status, *, ends_rollouts=True):
     monkeypatch.setattr(restore_definition, "RolloutClient", lambda _: client)
     monkeypatch.setattr(Definition, "from_json", lambda _: Definition())
     monkeypatch.setattr(restore_definition, "SettingsFile", lambda *_: SimpleNamespace(target={}, upload=str))
-    session = SimpleNamespace(client=None, signer=object(), staged_version=SNAPSHOT.version)
+    session = SimpleNamespace(client=None, signer=SimpleNamespace(outdated={}), staged_version=SNAPSHOT.version)
     rollback = Rollback(session, SimpleNamespace(targets={}, snapshot=SNAPSHOT), ends_rollouts=ends_rollouts)
     plan = rollback.plan()
     rollouts.clear()  # it may complete while the operator reads the plan
@@ -76,7 +76,7 @@ def test_the_plan_says_if_the_outside_copy_ends_or_changes(monkeypatch, now, the
     monkeypatch.setattr(restore_definition, "open_layers", open_layers)
     monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={SETTINGS: {"text": now}}))
     source = SimpleNamespace(targets={SETTINGS: {"text": then}}, snapshot=None)
-    _, *lines = Rollback(SimpleNamespace(client=None, signer=object()), source).plan()
+    _, *lines = Rollback(SimpleNamespace(client=None, signer=SimpleNamespace(outdated={})), source).plan()
     assert [effect in line for line in lines] == ([True] if effect else [])
 
 
@@ -89,7 +89,7 @@ def restore_with_unreadable_settings(monkeypatch, now, then):
     monkeypatch.setattr(restore_definition, "open_layers", open_layers)
     monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={SETTINGS: now}))
     said = []
-    session = SimpleNamespace(client=None, signer=object(), staged_version="", say=said.append)
+    session = SimpleNamespace(client=None, signer=SimpleNamespace(outdated={}), staged_version="", say=said.append)
     rollback = Rollback(session, SimpleNamespace(targets={SETTINGS: then}, snapshot=None))
     rollback.order("origin", MASTER)
     rollback.require_settings()
@@ -124,7 +124,7 @@ def restore_during_upgrade(monkeypatch, status, *, staged=SNAPSHOT.version, is_o
 
     monkeypatch.setattr(restore_definition, "RolloutClient", connect)
     monkeypatch.setattr(Definition, "from_json", lambda _: Definition(targets={KUBERNETES: before}))
-    session = SimpleNamespace(client=None, signer=object(), staged_version=staged, say=str)
+    session = SimpleNamespace(client=None, signer=SimpleNamespace(outdated={}), staged_version=staged, say=str)
     source = SimpleNamespace(targets=None if is_old_backup else {}, snapshot=SNAPSHOT)
     rollback = Rollback(session, source, ends_rollouts=True)
     orders[KUBERNETES] = upgrade

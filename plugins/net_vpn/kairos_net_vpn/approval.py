@@ -102,7 +102,7 @@ def _names_in(entry: object) -> set[str]:
 @api_option
 def approve_routes(node: str, routes: tuple[str, ...], api: str | None) -> None:
     """Sign an approval of exactly these routes of a node. `p2p.vpn.accept_routes: approved` requires this approval."""
-    signer = Signer.require(ApiClient(api), "approve routes")
+    signer = Signer.require_operator_key(ApiClient(api), "approve routes")
     networks = _networks(routes)
     peer = signer.subject(node)["peer"]
     signer.send(signer.sign(ROUTES, peer, {"routes": networks}))

@@ -3,6 +3,7 @@
     value = {"text": JSON text, "signature": Ed25519("kairos volume order 1" | key | newline | text), in hexadecimal}
 
 Their keys and contents are those in `orders.py`. Once a machine has an operator key, it ignores them.
+The core's signed values would do, but a machine of 0.9.0 without an operator key reads only these.
 """
 
 from __future__ import annotations

@@ -51,7 +51,8 @@ async def test_the_laptop_keeps_its_access_at_each_step_and_each_member_that_dis
     await laptop.run("kairos", "cluster", "move-master", "node-1", "--yes")
     await until_ready([master, worker])
     backup = (await laptop.run("kairos", "backup", "create")).stdout.split()[1].rstrip(":")
-    assert PROCEDURE in (await laptop.run("kairos", "logs", "node-1", check=False)).stderr
+    assert "node-2 is online" in (await laptop.run("kairos", "logs", "node-1")).stdout
+    assert PROCEDURE in (await laptop.run("kairos", "revoke", "node-2", check=False)).stderr
 
     created = await laptop.run("kairos", "operator", "create")
     assert PROCEDURE in created.stderr

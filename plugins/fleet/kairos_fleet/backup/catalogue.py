@@ -15,9 +15,9 @@ import time
 from contextlib import suppress
 from pathlib import Path
 
-from kairos_core import PeerId, ProtocolError
+from kairos_core import ProtocolError
 from kairos_core.host.damaged_files import is_json, set_aside
-from kairos_fleet.backup.policy import retained, without_readable
+from kairos_fleet.backup.policy import retained
 from kairos_fleet.backup.record import Record
 from kairos_fleet.files import write_file
 from kairos_fleet.storage import BlobStore
@@ -32,16 +32,12 @@ logger = logging.getLogger(__name__)
 class Catalogue:
     """A directory with one metadata file per backup. It includes newer backups that only other machines store."""
 
-    def __init__(
-        self, directory: Path, store: BlobStore, retention: RetentionSettings, shared_key: PeerId | None = None
-    ) -> None:
+    def __init__(self, directory: Path, store: BlobStore, retention: RetentionSettings) -> None:
         self._directory = directory
         self._store = store
         self._retention = retention
         self._records: dict[str, Record] = {}
         self._lock = asyncio.Lock()
-        self.shared_key = shared_key
-        """The key of the backups that every member can open."""
         self._unread: set[str] = set()  # the hashes of the files that may be backups with unreadable metadata
         self._load()
         store.pins.append(lambda: self._records.keys() | self._unread)
@@ -72,10 +68,8 @@ class Catalogue:
     def has_place_for(self, record: Record) -> bool:
         """Return True if a copy of this backup would not expire at once, and would make no stored one expire."""
         known = (self._records | {record.blob.digest: record}).values()
-        newest_first = sorted(known, key=lambda each: each.rank, reverse=True)
         stored = {record.blob, *(each.blob for each in self.held())}
-        records = without_readable(newest_first, self.shared_key)
-        kept = retained(records, lambda each: each.blob in stored, self._retention, time.time())
+        kept = retained(known, lambda each: each.blob in stored, self._retention, time.time())
         return stored <= {each.blob for each in kept}
 
     def make_room(self, record: Record) -> None:
@@ -124,8 +118,7 @@ class Catalogue:
         return needed if missing > 0 else 0
 
     def _retained(self) -> list[Record]:
-        records = without_readable(self.records(), self.shared_key)
-        return retained(records, lambda record: self._store.has(record.blob), self._retention, time.time())
+        return retained(self.records(), lambda record: self._store.has(record.blob), self._retention, time.time())
 
     def _remove(self, record: Record) -> None:
         del self._records[record.blob.digest]

@@ -13,7 +13,6 @@ from kairos_fleet.backup.masters import KnownMasters
 from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.storage import Blobs
-from kairos_sdk.backup_keys import token_key
 from kairos_sdk.errors import OperationError
 from kairos_sdk.host.trees import delete_tree
 from kairos_sdk.peers.entries import publish_entry
@@ -37,7 +36,7 @@ class Holdings:
         self.scope = directory.name
         self.work_directory = directory / "work"
         delete_tree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot
-        self.catalogue = Catalogue(directory / "records", blobs.store, retention, token_key(host).peer_id)
+        self.catalogue = Catalogue(directory / "records", blobs.store, retention)
         self.masters = KnownMasters(directory / "masters.json")
         self.announcements = Announcements(host, self.masters, self.scope)
         self.announcements.update()

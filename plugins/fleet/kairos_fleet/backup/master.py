@@ -21,7 +21,6 @@ from kairos_fleet.backup.record import KEY_CONTEXT, MAX_ADOPTED_SERIAL, Listed, 
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.settings import BackupSettings
-from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.backup_requests import pending_request, withdraw_request
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
@@ -240,7 +239,7 @@ class MasterDuties:
         now = int(time.time())
         files = work / "snapshot"
         packed = work / "backup.age"
-        recipient = backup_recipient(self._host)
+        recipient = self._host.signing_key
         with disk_errors(f"use {work}"):
             await finish_in_thread(delete_tree, work, ignore_errors=True)
             await finish_in_thread(make_directory, files)
@@ -328,7 +327,7 @@ class MasterDuties:
         is_outranked = newest and best and best.rank > newest.rank and best.serial <= MAX_ADOPTED_SERIAL
         if newest is None or newest.generation != seen.cluster.generation or is_outranked or self._has_new_token:
             return True
-        has_new_key = newest.master == me and newest.recipient != backup_recipient(self._host)
+        has_new_key = newest.master == me and newest.recipient != self._host.signing_key
         has_new_break = self._history.data_break not in (None, newest.data_break)  # the status reads it from a record
         if is_requested or has_new_key or has_new_break or self._has_lost_later_backup(newest):
             return True

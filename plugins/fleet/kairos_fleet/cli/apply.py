@@ -115,7 +115,7 @@ def _roll_out(
     for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
         click.echo(f"Warning: {printable(warning)}.", err=True)
     new = stack(kept_by_reset(old) if reset else old, layer)
-    changes, consequences = _plan(client, RemoteClient(client.api, signer.key, PATIENCE), definition, old, new)
+    changes, consequences = _plan(client, RemoteClient(signer, PATIENCE), definition, old, new)
     reinstalled = {}
     if is_listing := not (layer.values or layer.unset or reset):
         click.echo(_listing(new, client.machines()))

@@ -43,8 +43,7 @@ def defragment(api: str | None, timeout: float = LONGEST_WAIT) -> None:
                kubeadm-config
     """
     client = ApiClient(api)
-    signer = Signer.find(client, "defragment etcd")
-    remote = RemoteClient(client, signer.key if signer else None, timeout)
+    remote = RemoteClient(Signer.require(client, "defragment etcd"), timeout)
 
     def step(master: Machine, subject: str) -> tuple[Space, Space] | None:
         try:

@@ -79,10 +79,10 @@ def describe_applied_settings(client: ApiClient, loss: Loss) -> Iterator[str]:
     if loss.successor and not loss.is_in_place:  # it gets them when it joins again
         return
     try:
-        signer = Signer.find(client, "read the applied settings")
+        signer = Signer.require(client, "read the applied settings")
     except ControlError:  # only the operator key opens them
         return
-    if signer is None or not (rollouts := RolloutClient(client)).current_target(KIND):
+    if not (rollouts := RolloutClient(client)).current_target(KIND):
         return
     layers = applied_layers(rollouts, signer)
     if loss.successor:

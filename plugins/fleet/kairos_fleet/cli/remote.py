@@ -50,10 +50,10 @@ _EXAMPLES = examples(
 def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> None:
     """Print the log of another machine.
 
-    Needs the operator key. The machine removes secrets from the log, and records the request.
+    The machine removes secrets from the log, and records the request.
     """
     client = ApiClient(api)
-    remote = RemoteClient(client, Signer.require(client, "read a log").key)
+    remote = RemoteClient(Signer.require(client, "read a log"))
     machine = RolloutClient(client).find(node)
     query = Query(subject="engine" if engine else "agent", lines=lines, follow=follow)
     try:
@@ -67,7 +67,7 @@ def logs(node: str, engine: bool, lines: int, follow: bool, api: str | None) -> 
 def doctor_nodes(node: str | None, bundle: Path | None, api: str | None) -> dict[str, Findings]:
     """Return the findings of one other machine, or of all, by name. Raises KairosError."""
     client = ApiClient(api)
-    remote = RemoteClient(client, Signer.require(client, "check another machine").key)
+    remote = RemoteClient(Signer.require(client, "check another machine"))
     cluster = RolloutClient(client)
     machines = cluster.machines() if node is None else [cluster.find(node)]
     if not machines:

@@ -10,10 +10,11 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import Any
 
-from kairos_app.api.client import ApiClient, waiting_for
-from kairos_core import ControlError, Identity, PeerId
+from kairos_app.api.client import waiting_for
+from kairos_app.cli.signing import Signer, too_old_for_token
+from kairos_core import ControlError, PeerId
 from kairos_core.cluster.machine_names import safe_name
-from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, MAX_SETTINGS, Query, to_sign
+from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, MAX_SETTINGS, REPAIRS, Query, to_sign
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.errors import OperationError
 from kairos_sdk.findings import read_details
@@ -27,9 +28,9 @@ _FIELDS = ("check", "verdict", "message", "remedy")
 class RemoteClient:
     """Sends signed requests through the local agent. The answers are untrusted. All methods raise ControlError."""
 
-    def __init__(self, api: ApiClient, key: Identity | None, timeout: float = LONGEST_WAIT) -> None:
-        self._api = api
-        self._key = key
+    def __init__(self, signer: Signer, timeout: float = LONGEST_WAIT) -> None:
+        self._api = signer.client
+        self._signer = signer
         self._timeout = timeout
 
     def log(self, machine: Machine, query: Query) -> Generator[str]:
@@ -84,11 +85,13 @@ class RemoteClient:
         if not machine.is_alive:
             raise OperationError("the machine is offline. See: kairos status")
         name = safe_name(machine.name, machine.peer)
+        if str(machine.peer) in self._signer.outdated and query.subject not in REPAIRS:
+            raise OperationError(too_old_for_token([name]))
         with waiting_for(name):
             opened = self._api.post({"peer": str(machine.peer)}, "remote")
         text = query.encode()
         signed = to_sign(machine.peer, PeerId.parse(opened["caller"]), opened["challenge"], text)
-        signature = self._key.sign(signed) if self._key else b""
+        signature = self._signer.key.sign(signed)
         message = {"query": text, "signature": signature.hex()}
         deadline = math.inf if query.follow else time.monotonic() + self._timeout
         try:

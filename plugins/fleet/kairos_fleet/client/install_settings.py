@@ -68,10 +68,9 @@ def _applied_mirrors(client: RolloutClient, engine: str) -> dict[str, str]:
     """Return those that the first master has got. Raises KairosError."""
     target = client.current_target(KIND)
     master = next((each for each in client.machines() if each.is_master), None)
-    signer = Signer.find(client.api, "read the applied settings") if target and master else None
-    if not (target and master and signer):
+    if not (target and master):
         return {}
-    layers, _ = open_layers(signer, target)
+    layers, _ = open_layers(Signer.require(client.api, "read the applied settings"), target)
     applied = merge(layer for layer in layers if selects(layer.selector, master))
     texts = {key: applied[name] for key in ("url", "channel_url") if (name := (engine, "install", key)) in applied}
     return {key: str(value or "") for key, value in read_values(texts).items()} if texts else {}

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 from kairos_app.api.retries import retry_read
-from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.signing import Signer
+from kairos_app.cli.token_key import own_keys
 from kairos_core import PeerId
 from kairos_fleet.apply.layers import Layer, Selector
 from kairos_fleet.apply.sealing import SealedLayer, blob_of, read_layers, seal_layers
@@ -81,5 +81,5 @@ def fetch_layers(signer: Signer, target: Mapping[str, Any]) -> list[SealedLayer]
 
 
 def key_of(layer: SealedLayer, signer: Signer) -> bytes | None:
-    """Return the key of a layer, if the signer's operator key or a former one opens it."""
-    return layer.key_for(signer.key) or next(filter(None, map(layer.key_for, read_operator_keys())), None)
+    """Return the key of a layer, if the signer's key or a former one opens it."""
+    return layer.key_for(signer.key) or next(filter(None, map(layer.key_for, own_keys(signer.client))), None)

@@ -19,11 +19,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Severity, Stream
+from kairos_core import ClusterInfo, EngineState, Finding, JobHost, PeerId, Role, Stream
 from kairos_core.host.damaged_files import read_json
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.copies import ExpectedCopy
-from kairos_fleet.definition.differences import DATA, Difference, Report, differences, findings, kept_versions
+from kairos_fleet.definition.differences import Difference, Report, differences, findings, kept_versions
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.definition.master_settings import Table, decode, encode, public
 from kairos_fleet.definition.observer import Observer
@@ -130,10 +130,7 @@ class Definitions:
         """Return where the online machines differ from the definition."""
         view = self._rollouts.view()
         running = {each.peer for each in self._host.cluster_members() if each.role not in (None, Role.NONE)}
-        found = differences(self.current(), view, self._reports(view.alive & running))
-        if self._host.operator is None:  # no rollout can repair them
-            return [each if each.kind == DATA else replace(each, severity=Severity.NOTE) for each in found]
-        return found
+        return differences(self.current(), view, self._reports(view.alive & running))
 
     def examine(self) -> Sequence[Finding]:
         """Return a finding for each difference, and for each version that another tool has installed."""

@@ -17,7 +17,6 @@ from kairos_core.system.files import commit
 from kairos_fleet.backup import packing
 from kairos_fleet.files import make_directory
 from kairos_fleet.keys.set_aside_retention import note_copies, superseded
-from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.engine.teardown import delete_data
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.trees import delete_tree, delete_trees
@@ -35,7 +34,7 @@ async def prune_and_encrypt(host: JobHost, directory: Path, paths: Sequence[str]
         await delete_data([Path(path)])
         logger.info("deleted the old control plane data in %s, because later copies exist", path)
     for path in paths:
-        await encrypt_directory(path, backup_recipient(host), host.me.name)
+        await encrypt_directory(path, host.signing_key, host.me.name)
 
 
 async def encrypt_directory(path: str, recipient: PeerId, machine: str) -> None:

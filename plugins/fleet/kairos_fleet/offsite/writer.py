@@ -20,7 +20,6 @@ from kairos_fleet.offsite.copy import Copy, Outcome, possible_breaks
 from kairos_fleet.offsite.expectation import TOPIC
 from kairos_fleet.offsite.report import MAX_TEXT, Report
 from kairos_fleet.offsite.setup_files import SetupFiles
-from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey, with_index_key
 from kairos_sdk.offsite.ownership import claim_copy, require_copy
@@ -92,9 +91,8 @@ class Writer:
     def _compare_with_setup(self) -> None:
         """Note what has changed since `kairos backup mirror`. Such changes take effect only when the agent starts."""
         sealed = self._settings.cluster_file
-        operator = self._host.operator
-        has_former_key = bool(sealed and operator and not is_sealed_by(sealed.get_secret_value(), operator))
-        files = fingerprint_of_files(self._host.config_paths, self._settings) if operator else ""
+        has_former_key = bool(sealed and not is_sealed_by(sealed.get_secret_value(), self._host.signing_key))
+        files = fingerprint_of_files(self._host.config_paths, self._settings) if sealed else ""
         at_setup = self._report.files or files
         self._report = replace(
             self._report, has_former_key=has_former_key, files=at_setup, has_edited_files=files not in ("", at_setup)
@@ -119,7 +117,7 @@ class Writer:
         # A machine may still hold the backups of a lost cluster with the same file. Its copy is not ours to change.
         if record is None or self._cluster_uid() not in ("", record.snapshot.cluster_uid):
             return None
-        if record.recipient != backup_recipient(self._host):  # it belongs to a former key's index, and must not expire
+        if record.recipient != self._host.signing_key:  # it belongs to a former key's index, and must not expire
             return None
         is_copied = self._copied is not None and self._copied.blob == record.blob
         if is_copied and not self._is_check_due():

@@ -99,8 +99,7 @@ class Colleagues:
         with suppress(ControlError):  # the bucket does not exist while it is empty
             values = self._client.get("ledger", "values").items()
             plain = {key.removeprefix(PREFIX): value for key, value in values if key.startswith(PREFIX)}
-        signer = self._session.signer
-        return read_records(plain, Signer.signed_values(self._client, PREFIX) if signer else {})
+        return read_records(plain, Signer.signed_values(self._client, PREFIX))
 
     def _of_this_cluster(self, records: Mapping[str, Issued]) -> dict[str, Issued]:
         return {name: each for name, each in records.items() if not each.cluster or each.cluster == self._network_id}

@@ -39,10 +39,11 @@ START = 25.0
 class Rollback:
     """The way from the cluster's definition to that of a backup. All methods raise KairosError.
 
-    Nothing changes without an operator key. With `needs_version`, or a `place` that has its files, the restore is
-    refused unless it returns to the version of Kubernetes that wrote the backup. A backup without targets changes
-    the version only if the new master could not restore it otherwise, or during an upgrade. With `ends_rollouts`, an
-    upgrade or a change of settings that is in progress ends, because it would lead away from the backup's definition.
+    Nothing changes while a machine ignores the token's orders. With `needs_version`, or a `place` that has its files,
+    the restore is refused unless it returns to the version of Kubernetes that wrote the backup. A backup without
+    targets changes the version only if the new master could not restore it otherwise, or during an upgrade. With
+    `ends_rollouts`, an upgrade or a change of settings that is in progress ends, because it would lead away from the
+    backup's definition.
 
     The objects in an external database do not go back, so Kubernetes does not either, unless `version` is given.
     """
@@ -68,10 +69,11 @@ class Rollback:
         """The backup's Kubernetes in the outside copy."""
         self._source = ""  # the member that has the files from there
         self._needs_version = needs_version or place is not None
-        if place is not None and session.signer is None:
-            raise ControlError("--from needs an operator key. Without one, install the version on the new master")
+        if self._needs_version and session.signer.outdated:
+            session.signer.require_contact()
+        self._can_order = not session.signer.outdated
         self.current = Definition.from_json(self._client.definition) or Definition()
-        targets = source.targets if session.signer and self._client.definition else None
+        targets = source.targets if self._can_order and self._client.definition else None
         self._settings = None if targets is None else targets.get(SETTINGS, {})
         self._orders: list[Order] = []
         self._settings_error = ""
@@ -85,7 +87,7 @@ class Rollback:
             self._too_old = version_problem(snapshot.engine, version or self._version_of_objects(snapshot))
         if self._too_old and self._needs_version:
             raise self._refusal_of_old_backup()
-        if snapshot and session.signer and not self._too_old:
+        if snapshot and self._can_order and not self._too_old:
             version = version or self._version_of_objects(snapshot)
             last = self._client.orders().get(KUBERNETES)
             known = (*((last.target, last.previous) if last else ()), (targets or {}).get(KUBERNETES))
@@ -246,7 +248,6 @@ class Rollback:
     def _plan_for_outside_copy(self, target: Mapping[str, Any]) -> list[str]:
         """Say that the copy ends or changes. Its owner would otherwise rely on a copy that nobody writes."""
         signer = self._session.signer
-        assert signer is not None
         try:
             now = _outside_copy_in(open_layers(signer, self.current.settings)[0])
             if not now or now == (then := _outside_copy_in(open_layers(signer, target)[0])):
@@ -273,7 +274,7 @@ class Rollback:
 
         It may have halted or been aborted after some machines, or have begun while the operator read the plan.
         """
-        if not (self._ends_rollouts and version and self._session.signer):
+        if not (self._ends_rollouts and version and self._can_order):
             return None
         client = RolloutClient(self._session.client)  # a client reads the orders only once
         order = client.orders().get(KUBERNETES)
@@ -292,7 +293,6 @@ class Rollback:
         """Order the backup's settings if they differ, or if only lost machines can give them to the remaining ones."""
         machines = [replace(each, is_master=each.peer in masters) for each in self._client.machines()]
         signer = self._session.signer
-        assert signer is not None
         layers, is_readable = open_layers(signer, target, [each for each in machines if each.is_alive])
         if self.adapt_settings:
             layers = self.adapt_settings(layers)

@@ -105,7 +105,7 @@ class Pause:
     def _sealed_order(self) -> str:
         """Sign the end of the pause now, so that any later order replaces it. No other member may send it early."""
         session = self._session
-        if session.signer is None:
+        if not session.signer.has_operator_key:
             return ""
         order = session.signer.sign_draft(session.check())
         sealed = seal_for(PeerId.parse(self._master.peer), order.raw, CONTEXT, secrets.token_bytes(32))

@@ -88,7 +88,7 @@ def replaced_pods(session: Session) -> list[str]:
 
 def stolen_keys(session: Session, uid: str | None = None) -> list[str]:
     """Return the line of a plan if a revoked machine has the keys of the cluster `uid`, by default the current one."""
-    if session.signer is None or not (revocations := session.signer.book.of("revoke")):
+    if not (revocations := session.signer.book.of("revoke")):
         return []
     holders = session.client.get("key-holders")["machines"]
     if uid is None:

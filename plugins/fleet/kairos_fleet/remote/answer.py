@@ -14,7 +14,6 @@ from typing import Any
 
 from kairos_core import JobHost, KairosError, PeerId, Stream
 from kairos_core.cluster.machine_names import safe_name
-from kairos_core.crypto.identity import is_signed_by
 from kairos_core.net.rate_limit import RateLimiter
 from kairos_fleet.etcd.member import repair
 from kairos_fleet.etcd.space import read_space
@@ -22,6 +21,7 @@ from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.messages import Message, receive, send
 from kairos_fleet.remote import sources
 from kairos_fleet.remote.request import REPAIRS, Query, to_sign
+from kairos_fleet.settings import WHY_REFUSED
 from kairos_sdk.errors import OperationError
 
 logger = logging.getLogger(__name__)
@@ -88,21 +88,18 @@ class Answers:
         return query
 
     def _check(self, caller: PeerId, challenge: str, message: Message) -> Query:
-        text = message.get("query")
-        operator = self.host.operator
+        text = str(message.get("query"))
         signature = b""
         with suppress(TypeError, ValueError):
             signature = bytes.fromhex(message.get("signature", ""))
-        if not isinstance(text, str) or not (
-            is_signed_by(operator, to_sign(self.host.me.peer, caller, challenge, text), signature)
-            if operator is not None
-            else text in (Query(subject=each).encode() for each in REPAIRS)
-        ):
+        is_signed = self.host.is_signed(to_sign(self.host.me.peer, caller, challenge, text), signature)
+        is_repair = self.host.operator is None and text in (Query(subject=each).encode() for each in REPAIRS)
+        if not (is_signed or is_repair):
             raise OperationError("the request is not signed with the operator key that this machine trusts")
         query = Query.decode(text)
         for ability in query.abilities:
             if ability not in self._accepts:
-                raise OperationError(f"the machine refuses this request: its p2p.fleet.refuse lists {ability}")
+                raise OperationError(f"the machine refuses this request: {WHY_REFUSED.format(ability)}")
         if self.running[query.abilities[0]] >= MAX_RUNNING[query.abilities[0]]:
             raise OperationError("the machine is answering too many such requests. Try again later")
         return query

@@ -32,7 +32,7 @@ MAX_BUNDLE = 20_000_000
 """Bytes that are read of one machine's support bundle."""
 
 REPAIRS = ("etcd-shrink", "etcd-disarm")
-"""Requests that reveal no secret. In a network without an operator key, they need no signature."""
+"""Requests that reveal no secret. Without an operator key, the commands of 0.9.0 do not sign them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,6 +23,7 @@ from kairos_fleet.restore_requests import (
     Request,
     State,
     Task,
+    read_requests,
 )
 from kairos_fleet.staging import Staging
 
@@ -198,8 +199,7 @@ _INTERRUPTIBLE = (Task.STAGE, Task.CHECK_APPLICATIONS)
 
 
 def _latest_request(host: JobHost, cluster: ClusterInfo) -> Request | None:
-    values = host.values(PREFIX) if host.operator is None else host.signed_values(PREFIX)
-    return Request.from_json(values.get(cluster.id))
+    return Request.from_json(read_requests(host, PREFIX).get(cluster.id))
 
 
 def _serves(host: JobHost, cluster: ClusterInfo) -> bool:

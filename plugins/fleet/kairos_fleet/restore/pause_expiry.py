@@ -15,6 +15,7 @@ from kairos_core import ControlError, JobHost, KairosError
 from kairos_core.crypto.seal import unseal
 from kairos_fleet.files import make_directory, write_file
 from kairos_fleet.pause_lease import CONTEXT, DURATION, PREFIX, Lease
+from kairos_fleet.restore_requests import read_requests
 from kairos_sdk.host.blocking import finish_in_thread
 
 logger = logging.getLogger(__name__)
@@ -69,8 +70,7 @@ class Pause:
 
     def _lease(self) -> Lease | None:
         host = self._host
-        read = host.values if host.operator is None else host.signed_values
-        lease = Lease.from_json(read(PREFIX).get(self._cluster_id))
+        lease = Lease.from_json(read_requests(host, PREFIX).get(self._cluster_id))
         return lease if lease and (lease.generation, lease.master) == (self.generation, str(host.me.peer)) else None
 
     async def _decide(self, wanted: _Outcome) -> _Outcome:

@@ -9,6 +9,7 @@ from importlib import import_module
 
 from kairos_fleet.rollout.order import Order
 from kairos_fleet.rollout.rules import Need
+from kairos_fleet.settings import WHY_REFUSED
 from kairos_sdk.errors import OperationError
 
 ACTIONS = {
@@ -65,7 +66,7 @@ class Actions:
                 f"the machine's Kairos version does not know rollouts of the kind {kind}. Upgrade its agent"
             )
         if kind not in self.accepts:
-            raise OperationError(f"the machine refuses this rollout: its p2p.fleet.refuse lists {kind}")
+            raise OperationError(f"the machine refuses this rollout: {WHY_REFUSED.format(kind)}")
         if kind not in self._created:
             module, _, name = ACTIONS[kind].partition(":")
             self._created[kind] = getattr(import_module(module), name)(self._fleet)

@@ -17,7 +17,6 @@ from typing import Any
 from kairos_core import KairosError, Member, PeerId
 from kairos_core.crypto.seal import seal_for
 from kairos_core.yaml.tree import printable
-from kairos_sdk.backup_keys import backup_recipient
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.errors import OperationError, disk_errors, is_outage
 from kairos_sdk.host.blocking import finish_in_thread
@@ -117,7 +116,7 @@ async def take_backup(parts: SharedParts, volume: Volume, history: History, plan
             backup = _Backup(parts, volume, history, repository, copies)
             try:
                 async with tasks:
-                    return await backup.take(backup_recipient(parts.host), plan, mount, failed)
+                    return await backup.take(parts.host.signing_key, plan, mount, failed)
             except ExceptionGroup as errors:
                 await backup.clean_up(errors.exceptions[0])
                 if not (copies.follower and set(copies.holders) <= copies.problems.keys()):
@@ -136,7 +135,7 @@ class _Backup:
         self._copies = copies
         self._directory = Path(volume.path).resolve()
         self._read_ms = 0
-        self._unfinished = Unfinished(history.work, f"{parts.me}-{backup_recipient(parts.host)}")
+        self._unfinished = Unfinished(history.work, f"{parts.me}-{parts.host.signing_key}")
         self._has_begun = False
         repository.on_saved = self._send
         copies.on_arrival = self._unfinished.shorten
