@@ -1,6 +1,8 @@
 """Decides whether the pods of k3s' CoreDNS and Traefik keep serving for a while after their deletion. No I/O.
 
 As k3s installs them, both exit at once, while the other nodes still send them requests. Each upgrade replaces them.
+Traefik also passes its readiness probe before it has read the Ingresses, and answers 404 meanwhile. So its start is
+delayed too. A change of the probe would not last, because its chart sets that.
 
 Source: kubernetes.io, concepts/containers/container-lifecycle-hooks; KEP-3960.
 """
@@ -15,15 +17,19 @@ from kairos_sdk.kubernetes.ownership import managers_of
 SECONDS = 20
 """A node learns of a deletion within a second, unless its k3s is restarting. Each drain of such a pod takes as long."""
 
+START_SECONDS = 10
+"""Seconds before a new Traefik is probed. It reads the Ingresses within one, or within several on a busy machine."""
+
 RECORD = "kairos.io/stop-delay"
-"""The annotation of a Deployment to which Kairos has added the hook."""
+"""The annotation of a Deployment to which Kairos has added the hooks."""
 
 _HOOK = {"sleep": {"seconds": SECONDS}}
+_START_HOOK = {"sleep": {"seconds": START_SECONDS}}
 _FIRST_VERSION = (1, 30)
 
 
 def patch_for(deployment: Object, nodes: Mapping[str, Object], *, is_on: bool) -> Object | None:
-    """Return the merge patch that adds or removes the hook, or None. Kubernetes then replaces the pods one by one."""
+    """Return the merge patch that adds or removes the hooks, or None. Kubernetes then replaces the pods one by one."""
     containers = deployment["spec"]["template"]["spec"].get("containers") or ()
     name = deployment["metadata"]["name"]
     main = next((each for each in containers if each.get("name") == name), None)
@@ -32,10 +38,11 @@ def patch_for(deployment: Object, nodes: Mapping[str, Object], *, is_on: bool) -
     hooks = main.get("lifecycle") or {}
     is_wanted = is_on and _is_possible(deployment, nodes)
     is_ours = hooks.get("preStop") == _HOOK and RECORD in (deployment["metadata"].get("annotations") or {})
+    own = {"preStop": _HOOK} if name == spreading.DNS else {"preStop": _HOOK, "postStart": _START_HOOK}
     if is_wanted and not hooks.get("preStop"):
-        hooks = {**hooks, "preStop": _HOOK}
+        hooks = own | {key: hook for key, hook in hooks.items() if hook}
     elif is_ours and not is_wanted:
-        hooks = {key: hook for key, hook in hooks.items() if key != "preStop"}
+        hooks = {key: hook for key, hook in hooks.items() if hook != own.get(key)}
     else:
         return None
     changed = [{**each, "lifecycle": hooks} if each is main else each for each in containers]

@@ -383,9 +383,9 @@ def installed(name="coredns", manager="deploy@n1", container=None, **pod):
     return made
 
 
-async def hook_of(cluster, name="coredns"):
+async def hook_of(cluster, name="coredns", hook="preStop"):
     [container] = (await cluster.api.get(DEPLOYMENT, SYSTEM, name))["spec"]["template"]["spec"]["containers"]
-    return container.get("lifecycle", {}).get("preStop")
+    return container.get("lifecycle", {}).get(hook)
 
 
 @pytest.mark.parametrize(("name", "manager"), [("coredns", "deploy@n1"), ("traefik", "helm")])
@@ -393,10 +393,13 @@ async def test_the_pods_of_k3s_serve_for_a_while_after_their_deletion_unless_fai
     await cluster.create(installed(name, manager), chart())
     await cluster.settle(name)
     assert await hook_of(cluster, name) == {"sleep": {"seconds": stop_delay.SECONDS}}
+    start = {"sleep": {"seconds": stop_delay.START_SECONDS}} if name == "traefik" else None
+    assert await hook_of(cluster, name, "postStart") == start
     assert await cluster.settle(name) == 2
     cluster.spreader.is_on = False
     await cluster.settle(name)
     assert await hook_of(cluster, name) is None
+    assert await hook_of(cluster, name, "postStart") is None
 
 
 async def test_the_only_pod_of_dns_gets_its_hook_without_a_gap(cluster):
