@@ -22,6 +22,7 @@ from kairos_app.cli.progress import Progress, duration_option, timeout_option
 from kairos_app.kubeconfig.errors import NOT_SHARED_YET, UnusableFileError, error_code
 from kairos_core.errors import ConfigError, ControlError
 from kairos_core.system.files import is_present
+from kairos_sdk.engine.distributions import K3S
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
 lazy from kairos_app.cli.kubectl.sudo_user import SudoUser
@@ -35,7 +36,7 @@ _LOCAL_ONLY = (
 
 _LOCAL_SERVER = "https://127.0.0.1:"
 
-_K3S_KUBECONFIG = "/etc/rancher/k3s/k3s.yaml"
+_K3S_KUBECONFIG = f"{K3S.settings}/k3s.yaml"
 
 SHARE_TIMEOUT = 20.0
 """Seconds that a master may take to share the kubeconfig with a bridge that has just found the cluster."""
@@ -149,7 +150,7 @@ def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json:
 def _is_kubectl_of_k3s() -> bool:
     """Return True if kubectl prefers k3s' own kubeconfig to ~/.kube/config. Source: k3s, pkg/kubectl/main.go."""
     kubectl = shutil.which("kubectl") or shutil.which("kubectl", path="/usr/local/bin")  # sudo may omit that
-    return kubectl is not None and Path(kubectl).resolve().name == "k3s" and os.path.exists(_K3S_KUBECONFIG)
+    return kubectl is not None and Path(kubectl).resolve().name == K3S.program and os.path.exists(_K3S_KUBECONFIG)
 
 
 def _issue_for_user(**options: Any) -> None:

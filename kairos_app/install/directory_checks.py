@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from kairos_app.install.machine_steps import StepResult, run_here
 from kairos_core.errors import ServiceError
 from kairos_core.model import Finding, Severity
+from kairos_sdk.engine.distributions import K3S
 from kairos_sdk.host.kairos_os import is_kairos_os
 
 
@@ -22,7 +23,7 @@ def examine_directories(engine: str) -> list[Finding]:
 
 def noexec_problems(found: StepResult, engine: str) -> Iterator[str]:
     """Yield a problem for each file system from which Kairos or Kubernetes could not run their programs."""
-    programs = ("/opt/kairos", "/usr/local/bin", *(["/var/lib/rancher"] if engine == "k3s" else []))
+    programs = ("/opt/kairos", "/usr/local/bin", *(["/var/lib/rancher"] if engine == K3S.engine else []))
     for mount in dict.fromkeys(filter(None, (found.get(f"noexec.{directory}") for directory in programs))):
         yield (
             f"{mount} is mounted noexec, and programs must run from there. Remove that option from /etc/fstab, and "

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kairos_core.config import Config
+from kairos_core.interfaces.service_settings import ServiceSettings
 from kairos_core.registry.configuration import Documents
 from kairos_core.yaml.loader import read_document
 from kairos_core.yaml.tree import YamlNode, printable
@@ -33,7 +34,8 @@ def unwritten_files(documents: Documents, config: Config, root: Path) -> Iterato
     if is_kairos_os(root):
         return
     written = {each.path for each in config.p2p.files} if config.p2p else set()
-    arguments = " ".join((*config.k3s.args, *config.k3s_agent.args))
+    services = (each for each in config.settings.values() if isinstance(each, ServiceSettings))
+    arguments = " ".join(argument for each in services for argument in each.args)
     for name, text in documents:
         for block, node in _paths_in(read_document(name, text).root):
             path = os.path.normpath(f"/{str(node.value).lstrip('/')}")
