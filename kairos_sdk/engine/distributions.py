@@ -6,6 +6,17 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Minimum:
+    """The installed memory and the cores that an engine's manual requires for a role.
+
+    Sources: "Requirements" of k3s, "System requirements" of k0s, and "Installing kubeadm" of Kubernetes.
+    """
+
+    memory_mb: int
+    cores: int = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Distribution:
     """A kind of Kubernetes.
 
@@ -23,6 +34,8 @@ class Distribution:
     removal: str = ""  # the command that removes it
     engine: str = ""  # the engine that sets it up, if Kairos has one
     services: tuple[str, ...] = ()  # the services of that engine, a master's first
+    master_minimum: Minimum | None = None
+    worker_minimum: Minimum | None = None
 
 
 _RANCHER_MASTER = ("server/db/state.db", "server/db/etcd/member", "server/token")
@@ -38,6 +51,8 @@ K3S = Distribution(
     settings="/etc/rancher/k3s",
     engine="k3s",
     services=("k3s", "k3s-agent"),
+    master_minimum=Minimum(memory_mb=2048, cores=2),
+    worker_minimum=Minimum(memory_mb=512),
 )
 
 K0S = Distribution(
@@ -51,6 +66,8 @@ K0S = Distribution(
     removal="k0s stop; k0s reset",
     engine="k0s",
     services=("k0scontroller", "k0sworker"),
+    master_minimum=Minimum(memory_mb=1024),
+    worker_minimum=Minimum(memory_mb=512),
 )
 
 RKE2 = Distribution(
@@ -82,6 +99,8 @@ KUBELET = Distribution(
     removal="kubeadm reset",
     engine="kubeadm",
     services=("kubelet",),
+    master_minimum=Minimum(memory_mb=2048, cores=2),
+    worker_minimum=Minimum(memory_mb=2048),
 )
 
 DISTRIBUTIONS = (K3S, K0S, RKE2, MICROK8S, KUBELET)

@@ -1,33 +1,18 @@
-"""The memory and the cores that the manuals of the engines require. No I/O."""
+"""Compares a machine's memory and cores with what the manual of its engine requires. No I/O."""
 
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from kairos_core.cluster.fitness import Hardware
+from kairos_sdk.engine.distributions import DISTRIBUTIONS
 
 VISIBLE_MEMORY = 0.83
 """The part of the installed memory that MemTotal must show. kubeadm accepts 1,700 MB for its 2 GB."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Minimum:
-    """The installed memory and the cores that an engine's manual requires for a role."""
-
-    memory_mb: int
-    cores: int = 1
-
-
-# Sources: "Requirements" of k3s, "System requirements" of k0s, and "Installing kubeadm" of Kubernetes.
-_MASTER_MINIMUMS = {
-    "k3s": Minimum(memory_mb=2048, cores=2),
-    "k0s": Minimum(memory_mb=1024),
-    "kubeadm": Minimum(memory_mb=2048, cores=2),
-}
-_WORKER_MINIMUMS = {"k3s": Minimum(memory_mb=512), "k0s": Minimum(memory_mb=512), "kubeadm": Minimum(memory_mb=2048)}
-
-
 def shortfall(hardware: Hardware, engine: str, *, as_master: bool) -> str:
     """Return what a machine lacks of an engine's minimum, or "" if nothing is known to be missing."""
-    minimum = (_MASTER_MINIMUMS if as_master else _WORKER_MINIMUMS).get(engine)
+    known = (each for each in DISTRIBUTIONS if each.engine == engine)
+    minimum = next((each.master_minimum if as_master else each.worker_minimum for each in known), None)
     if minimum is None:
         return ""
     present = []
