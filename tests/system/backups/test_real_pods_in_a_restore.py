@@ -1,11 +1,13 @@
 """A restore of a real cluster keeps the pods that are in the backup, and stops the others before it replaces them."""
 
+import asyncio
 import itertools
 import json
 from functools import partial
 
 import pytest
 
+from kairos_failover import stop_delay
 from kairos_testing.kubernetes.images import BUSYBOX
 from tests.system.client.client import Client
 from tests.system.real_cluster import TIMEOUT, cluster_of, kairos, kairos_with_plan, pods_on_failure
@@ -67,6 +69,20 @@ async def until_rolled_out(kubectl):
         await kubectl.run("rollout", "status", name, timeout=TIMEOUT)
 
 
+async def until_failover_is_done(kubectl):
+    """In a new cluster, failover replaces the pods of CoreDNS and Traefik several times."""
+
+    async def states():
+        pods = (await kubectl.get("pods", "--namespace=kube-system"))["items"]
+        return {pod["metadata"]["uid"]: pod["metadata"]["resourceVersion"] for pod in pods}
+
+    async with asyncio.timeout(TIMEOUT):
+        before = None
+        while (now := await states()) != before:
+            before = now
+            await asyncio.sleep(stop_delay.SECONDS + 5)
+
+
 @pytest.mark.parametrize("masters", [1, 3], ids=["one-master", "three-masters"])
 async def test_no_pod_is_killed_or_runs_twice(forks, masters):
     async with cluster_of(forks, 3, masters) as cluster, pods_on_failure(cluster.kubectl):
@@ -76,6 +92,7 @@ async def test_no_pod_is_killed_or_runs_twice(forks, masters):
         await kubectl.apply(slow_stateful_set())
         client = await Client.of(cluster)
         await until_rolled_out(kubectl)
+        await until_failover_is_done(kubectl)
         backup = json.loads(await kairos(cluster.laptop, "backup", "create", "--json"))["id"]
         restore = partial(kairos_with_plan, cluster.laptop, "restore", backup)
 
