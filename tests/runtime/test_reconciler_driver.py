@@ -163,6 +163,7 @@ async def test_a_full_disk_does_not_stop_a_running_cluster(node):
     peer, reconciler, disk, start = node
     start()
     await peer.until(lambda: reconciler.actions.phase == "ready")
+    await peer.until(lambda: not reconciler.actions.local.durable.never_ready)  # the last change of a first start
     disk.error = StoreError("full")
     peer.driver.publish("values", "k", 1)
     with suppress(TimeoutError):

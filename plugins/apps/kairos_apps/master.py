@@ -177,7 +177,7 @@ class IngressPublisher:
         before = None
         async for _ in host.changes():
             names = (self._reserved_names(), self._internal_addresses()) if self.states else None
-            state = host.kubeconfig is None, responsible_master(host)[0], self._certificates(), names
+            state = host.kubeconfig is None, responsible_master(host)[0], self._certificates(), host.signing_key, names
             if state != before:
                 before = state
                 self._changed.set()

@@ -197,7 +197,7 @@ async def test_a_new_operator_key_is_reported_and_then_replaces_the_certificates
     old, key = await master.chain("shop-kairos-tls"), Identity(b"n" * 32)
     master.operator = key.peer_id
     master.wake()
-    await master.until_reported("former operator key")
+    await master.until_reported("a former key")
     await master.enable(Authority.root(key))
     verify(await master.chain("shop-kairos-tls", unlike=old), "shop.kairos", Authority.root(key))
 
