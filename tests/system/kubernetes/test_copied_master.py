@@ -1,6 +1,7 @@
 """A new machine boots from a copy of the only master's disk, on which systemd starts Kubernetes."""
 
 import asyncio
+import shutil
 import subprocess
 
 import pytest
@@ -18,6 +19,13 @@ pytestmark = [
 ]
 
 
+def copy_disk(original, copy):
+    for part in ("disk", "overlays"):
+        shutil.rmtree(copy.directory / part)
+        subprocess.run(["cp", "-a", original.directory / part, copy.directory], check=True)
+    copy.machine_id = original.machine_id
+
+
 async def has_api_server(machine):
     return bool((await machine.run("ss", "-Hltn", "sport = :6443")).stdout)
 
@@ -33,11 +41,7 @@ async def test_the_copy_serves_nothing_and_the_original_keeps_its_cluster(forks)
         await original.run("sync")
         for machine in (original, copy):
             await machine.power_off()
-        for part in ("disk", "overlays"):
-            await asyncio.to_thread(
-                subprocess.run, ["cp", "-a", f"{original.directory / part}/.", copy.directory / part], check=True
-            )
-        copy.machine_id = original.machine_id
+        await asyncio.to_thread(copy_disk, original, copy)
         await original.power_on()
         await cluster.until_working()
 
