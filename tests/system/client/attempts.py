@@ -12,6 +12,9 @@ from tests.system.client.objects import DATABASE_POD
 REPLACED_PODS = "The applications of these pods pause meanwhile, and so do DNS and the Ingress"
 """From the plan of a restore."""
 
+NEW_BACKEND = "pods on different nodes may not reach each other"
+"""From the plan of an `apply` that changes flannel's backend."""
+
 
 class Kind(StrEnum):
     PAGE = "pages"
@@ -70,7 +73,7 @@ def find_gaps(kind, node, attempts):
 
 def is_announced(gap, plan):
     """Return whether the output of a command has told the user to expect this gap."""
-    return REPLACED_PODS in plan or (gap.kind is Kind.WRITE and DATABASE_POD in plan)
+    return REPLACED_PODS in plan or NEW_BACKEND in plan or (gap.kind is Kind.WRITE and DATABASE_POD in plan)
 
 
 def without_reboot(gaps, node, moment):

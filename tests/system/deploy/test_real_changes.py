@@ -12,7 +12,7 @@ from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.kubernetes.selection import selected_distribution
 from kairos_testing.lab import LabError
 from kairos_testing.ssh_site import TIMEOUT
-from tests.system.client.client import Client
+from tests.system.client.client import Client, add_image
 from tests.system.deploy.effects_of_changes import check_late_encryption, check_new_backend
 from tests.system.deploy.oidc_provider import ISSUER, OidcProvider
 from tests.system.deploy.test_real_databases import kubectl, until_nodes
@@ -167,7 +167,8 @@ async def test_files_outlive_growth_a_replaced_master_and_a_wrong_file(site):
             await machine.run("systemctl", "disable", "--now", "sshd")
         [first], workers = await until_nodes(site, masters=1, workers=3)
         on_master = Kubectl(first, distribution.admin_kubeconfig)
-        client = await Client.start(distribution, on_master, site.laptop, [first, *workers])
+        await add_image(distribution, workers[2])  # it replaces the master, so it serves no page and no database
+        client = await Client.start(distribution, on_master, site.laptop, [first, *workers[:2]])
         await site.sh(f"kubectl config set-credentials alice --token={token}")
 
         await operate(site, client, "kairos apply change.yaml --role master --yes")
