@@ -28,7 +28,7 @@ PREFIXES = (_PODS, _NODES, *_APPLICATIONS)
 
 @dataclass(frozen=True, slots=True)
 class StoredWorkloads:
-    """`pods` has the node of each scheduled pod, by the pod's UID.
+    """`pods` has the node of each scheduled pod, by the pod's UID. `finished` are the UIDs of those that had ended.
 
     `applications` are those with a ready pod, each as "KIND NAMESPACE/NAME". `masters` are names of Nodes.
     """
@@ -36,11 +36,12 @@ class StoredWorkloads:
     pods: Mapping[str, str] = field(default_factory=dict)
     applications: Sequence[str] = ()
     masters: Sequence[str] = ()
+    finished: Sequence[str] = ()
 
 
 def read_workloads(changes: Iterable[tuple[str, bytes]]) -> StoredWorkloads:
     """Read keys and values, oldest first. An empty value is a deletion. An encrypted object counts as missing."""
-    pods: dict[str, tuple[str, str]] = {}
+    pods: dict[str, tuple[str, str, str]] = {}
     applications: dict[str, str] = {}
     is_master: dict[str, bool] = {}
     for key, stored in changes:
@@ -50,22 +51,27 @@ def read_workloads(changes: Iterable[tuple[str, bytes]]) -> StoredWorkloads:
         applications.pop(key, None)
         with suppress(ValueError, LookupError, TypeError):
             if key.startswith(_PODS):
-                pods[key] = _uid_and_node(stored)
+                pods[key] = _uid_node_and_phase(stored)
             for prefix, (kind, name, number) in _APPLICATIONS.items():
                 if key.startswith(prefix) and _status_field(stored, name, number):
                     applications[key] = f"{kind} {key.removeprefix(prefix)}"
     return StoredWorkloads(
-        pods={uid: node for uid, node in pods.values() if node},
+        pods={uid: node for uid, node, _ in pods.values() if node},
         applications=sorted(applications.values()),
         masters=sorted(name for name in is_master if is_master[name]),
+        finished=[uid for uid, _, phase in pods.values() if phase in ("Succeeded", "Failed")],
     )
 
 
-def _uid_and_node(stored: bytes) -> tuple[str, str]:
+def _uid_node_and_phase(stored: bytes) -> tuple[str, str, str]:
     if stored.startswith(PROTOBUF):
-        return protobuf_field(_part(stored, 1), 5).decode(), protobuf_field(_part(stored, 2), 10).decode()
+        uid = protobuf_field(_part(stored, 1), 5)
+        node = protobuf_field(_part(stored, 2), 10)
+        phase = protobuf_field(_part(stored, 3), 1)
+        return uid.decode(), node.decode(), phase.decode()
     pod = json.loads(stored)
-    return str(pod["metadata"]["uid"]), str(pod["spec"]["nodeName"])
+    phase = pod["status"]["phase"] if "status" in pod else ""
+    return str(pod["metadata"]["uid"]), str(pod["spec"]["nodeName"]), str(phase)
 
 
 def _status_field(stored: bytes, name: str, number: int) -> object:

@@ -33,7 +33,16 @@ def test_the_last_version_of_each_scheduled_pod_counts():
         ("/registry/pods/shop/encrypted", b"k8s:enc:aescbc:v1:key:\xff"),
         ("/registry/pods/shop/json", json.dumps({"metadata": {"uid": "json"}, "spec": {"nodeName": "c"}}).encode()),
     ]
-    assert read_workloads(changes) == StoredWorkloads({"second": "b", "json": "c"}, [], [])
+    assert read_workloads(changes) == StoredWorkloads({"second": "b", "json": "c"}, [], [], [])
+
+
+def test_a_pod_that_has_ended_is_named():
+    phases = {b"job": b"Succeeded", b"crash": b"Failed", b"web": b"Running"}
+    pods = {uid.decode(): stored(field(5, uid), field(10, b"a"), field(1, phase)) for uid, phase in phases.items()}
+    assert read_workloads((f"/registry/pods/shop/{uid}", each) for uid, each in pods.items()).finished == [
+        "job",
+        "crash",
+    ]
 
 
 def test_only_applications_with_a_ready_pod_count():

@@ -92,7 +92,7 @@ def site(tmp_path, monkeypatch):
     backup = data_directory(site.first.state_directory, "x1")
     backup.mkdir(parents=True)
     stored = {"dns": "first", "db-1": "second", "queue": "second", "web-1": "worker", "cache": "former"}
-    write_stored(backup, StoredWorkloads(stored))
+    write_stored(backup, StoredWorkloads(stored | {"job": "first"}, finished=["job"]))
 
     async def ask(host, peer, request):
         return await site.machines[peer].pods.serve(SimpleNamespace(peer=host.me.peer), request)

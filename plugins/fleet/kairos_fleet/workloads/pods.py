@@ -120,7 +120,8 @@ class RestoredPods:
         members = [each for each in host.cluster_members() if each.node and each.peer in able]
         answers = await asyncio.gather(*(self._stop_on(each, cluster, stored) for each in members))
         running = {each.node.lower(): uids for each, uids in zip(members, answers, strict=True) if uids is not None}
-        missing = [uid for uid, node in stored.pods.items() if node in running and uid not in running[node]]
+        absent = {uid for uid, node in stored.pods.items() if node in running and uid not in running[node]}
+        missing = sorted(absent.difference(stored.finished))
         restored = RestoredWorkloads(origin=cluster.origin, missing_pods=missing, applications=stored.applications)
         await finish_in_thread(restored.save, self._host.state_directory)
 
