@@ -330,7 +330,7 @@ def every_vote_replaces_every_cluster(patch: Patch) -> None:
     patch.setattr(view_builder.ViewBuilder, "_count_votes", lambda builder, _: right(builder, frozenset()))
 
 
-FIRST_SEEDS = {nothing_is_republished: 85, the_larger_claim_stays: 4, signing_again_is_writing: 10}
+FIRST_SEEDS = {nothing_is_republished: 127, the_larger_claim_stays: 4, signing_again_is_writing: 54}
 """The first seed to try, for bugs that few seeds expose."""
 
 

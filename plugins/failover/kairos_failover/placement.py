@@ -19,8 +19,10 @@ from kairos_sdk.kubernetes.pods import Pod
 PREFERS_WORKERS = "kairos.io/prefers-workers"
 """The annotation of a Deployment to which Kairos has added the preference. A user may have written the same one."""
 
+MASTER_LABEL = "node-role.kubernetes.io/control-plane"
+
 _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
-_IS_WORKER = {"key": "node-role.kubernetes.io/control-plane", "operator": "DoesNotExist"}
+_IS_WORKER = {"key": MASTER_LABEL, "operator": "DoesNotExist"}
 _PREFERENCE = {"weight": 100, "preference": {"matchExpressions": [_IS_WORKER]}}
 
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from kairos_failover import spreader, stop_delay
 from kairos_failover.connection import OWNER
-from kairos_failover.placement import preference_patch, prefers_workers
+from kairos_failover.placement import MASTER_LABEL, preference_patch, prefers_workers
 from kairos_failover.spreader import DEPLOYMENT, Spreader, outline_of
 from kairos_failover.spreading import RECORD, has_state, is_count_ours
 
@@ -307,6 +307,10 @@ async def test_pods_leave_the_only_master_and_prefer_workers_while_that_is_neede
     assert await home.pods() == ["b"]
     home.set_masters(*([ONE, TWO] if end == "more masters" else [ONE]))
     home.spreader.is_on = end != "failover off"
+    await home.settle()
+    assert await home.prefers_workers() == (end == "more masters")  # the second one is still restarting
+    for each in home.nodes:
+        each["metadata"]["labels"] = {MASTER_LABEL: "true"}
     await home.settle()
     assert not await home.prefers_workers()
 
