@@ -176,11 +176,12 @@ def test_the_status_says_when_the_backups_are_only_on_their_own_disk():
     run(get_a_second_machine)
 
 
-async def lose_the_only_machine(lab):
-    cluster = await Cluster.form(lab, 1, offsite={"destination": "/var/lib/nas"})
+async def lose_the_only_machine(lab, is_in_the_file):
+    cluster = await Cluster.form(lab, 1, **({"offsite": {"destination": "/var/lib/nas"}} if is_in_the_file else {}))
     [lost] = cluster.nodes
     lost.machine.path("/var/lib/nas").mkdir()
-    assert "p2p.offsite.destination" in await cluster.kairos("backup", "mirror", "/var/lib/nas", code=1)
+    if not is_in_the_file:
+        await cluster.kairos("backup", "mirror", "/var/lib/nas", "--volumes", "--yes", "--config", CONFIG)
     await asyncio.sleep(2 * FIRST_BACKUP)
     assert "copies" not in await cluster.kairos("status")
     shutil.copytree(lost.machine.path("/var/lib/nas"), cluster.laptop.machine.path("/run/nas"))
@@ -198,8 +199,9 @@ async def lose_the_only_machine(lab):
 
 
 @pytest.mark.simulation
-def test_a_new_machine_with_the_same_token_gets_the_volume_from_the_outside_copy():
-    run(lose_the_only_machine)
+@pytest.mark.parametrize("is_in_the_file", [True, False])
+def test_a_new_machine_with_the_same_token_gets_the_volume_from_the_outside_copy(is_in_the_file):
+    run(lose_the_only_machine, is_in_the_file)
 
 
 def test_an_order_counts_only_with_the_signature_of_the_token_and_under_its_own_key():
