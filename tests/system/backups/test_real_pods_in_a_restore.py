@@ -6,8 +6,8 @@ import json
 from functools import partial
 
 import pytest
-
 from kairos_failover import stop_delay
+
 from kairos_testing.kubernetes.images import BUSYBOX
 from tests.system.client.client import Client
 from tests.system.real_cluster import TIMEOUT, cluster_of, kairos, kairos_with_plan, pods_on_failure
