@@ -70,8 +70,8 @@ def _uid_node_and_phase(stored: bytes) -> tuple[str, str, str]:
         phase = protobuf_field(_part(stored, 3), 1)
         return uid.decode(), node.decode(), phase.decode()
     pod = json.loads(stored)
-    phase = pod["status"]["phase"] if "status" in pod else ""
-    return str(pod["metadata"]["uid"]), str(pod["spec"]["nodeName"]), str(phase)
+    status = pod["status"]["phase"] if "status" in pod else ""
+    return str(pod["metadata"]["uid"]), str(pod["spec"]["nodeName"]), str(status)
 
 
 def _status_field(stored: bytes, name: str, number: int) -> object:
