@@ -32,7 +32,7 @@ class Hardware:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Fitness:
-    """What a node says about its ability to be a master."""
+    """A node's own report of its ability to be a master."""
 
     hardware: Hardware = field(default_factory=Hardware)
     has_obstacle: bool = False  # Kubernetes certainly cannot start

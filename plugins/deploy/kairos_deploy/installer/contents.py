@@ -22,7 +22,7 @@ _UNCHECKED_LINES = 6
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Cluster:
-    """What an installer has besides Kairos. Times are Unix times on the laptop."""
+    """The contents of an installer, besides Kairos. Times are Unix times on the laptop."""
 
     config: str = field(repr=False)
     written: float

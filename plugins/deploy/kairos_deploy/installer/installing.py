@@ -1,4 +1,4 @@
-"""What an installer does on a machine: the first checks of `kairos deploy`, the files, and then `kairos install`.
+"""An installer's steps on a machine: the first checks of `kairos deploy`, the files, and then `kairos install`.
 
 It runs as root, from a temporary copy of the installer's Kairos.
 """
