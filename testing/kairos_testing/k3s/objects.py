@@ -78,6 +78,7 @@ _DISCOVERY = {
 }
 _ADDONS = "/apis/k3s.cattle.io/v1/addons"
 _DELETED = "deletionTimestamp"
+_OWNER = "objectset.rio.cattle.io/owner-name"
 _NEVER_PULLED = {
     "phase": "Pending",
     "podIP": "10.42.0.2",
@@ -109,6 +110,18 @@ def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> A
         if name:
             return objects.act(method, f"{resource}/{namespace}/{name}", body)
         return objects.create(resource, namespace, body)
+
+
+def apply_object(store: Store, key: str, body: Mapping[str, Any], *, owner: str) -> None:
+    """Create or patch the object RESOURCE/NAMESPACE/NAME for an AddOn, which then owns it. Raises ErrorAnswer."""
+    with store.records() as records:
+        _Objects(records).apply(key, _patched(dict(body), {"metadata": {"annotations": {_OWNER: owner}}}))
+
+
+def delete_object(store: Store, key: str, *, owner: str) -> None:
+    """Delete an object if an AddOn still owns it. A namespace is deleted with all objects in it."""
+    with store.records() as records:
+        _Objects(records).delete_owned(key, owner)
 
 
 def _needs_only_a_sandbox(spec: Mapping[str, Any]) -> bool:
@@ -185,6 +198,24 @@ class _Objects:
         elif method != "GET":
             raise ErrorAnswer(HTTPStatus.METHOD_NOT_ALLOWED)
         return present
+
+    def apply(self, key: str, body: Mapping[str, Any]) -> None:
+        present = self._get(key)
+        if present is None:
+            resource, namespace, _ = key.split("/", 2)
+            self.create(resource, namespace, body)
+        elif _patched(present, body) != present:
+            self.act("PATCH", key, body)
+
+    def delete_owned(self, key: str, owner: str) -> None:
+        present = self._get(key)
+        if present is None or present["metadata"].get("annotations", {}).get(_OWNER) != owner:
+            return
+        self.act("DELETE", key, {})
+        resource, _, name = key.split("/", 2)
+        if resource == "namespaces":
+            for inside in [each for each in self._records if each.split("/")[1] == name and self._get(each)]:
+                self._put(inside, None)
 
     def _get(self, key: str) -> Any:
         return self._records.get(key, {}).get("object")

@@ -279,10 +279,11 @@ class Store:
         with self._lock:
             return sorted(name for name, addon in self._state["addons"].items() if addon["checksum"])
 
-    def objects(self) -> list[str]:
-        """Return the objects that AddOns own, each as KIND/NAMESPACE/NAME."""
+    def objects(self, addon: str = "") -> list[str]:
+        """Return the objects of one AddOn or of all, each as KIND/NAMESPACE/NAME."""
         with self._lock:
-            return sorted({name for addon in self._state["addons"].values() for name in addon["objects"]})
+            chosen = (each for name, each in self._state["addons"].items() if addon in ("", name))
+            return sorted({name for each in chosen for name in each["objects"]})
 
     @contextmanager
     def records(self, *, read_only: bool = False) -> Iterator[dict[str, Any]]:

@@ -9,10 +9,13 @@ from pathlib import Path
 import pytest
 
 from kairos_testing.k3s.deploy import Deployer, write_manifests
+from kairos_testing.k3s.objects import answer
 from kairos_testing.k3s.store import Store
 
 VIP = "kind: DaemonSet\nmetadata: {name: vip, namespace: kube-system}\n"
 ACCOUNT = "kind: ServiceAccount\nmetadata: {name: vip, namespace: kube-system}\n"
+SHOP = "kind: Namespace\nmetadata: {name: shop}\n"
+ORDERS = "kind: PersistentVolumeClaim\nmetadata: {name: orders, namespace: shop}\n"
 NAMES = {VIP: "DaemonSet/kube-system/vip", ACCOUNT: "ServiceAccount/kube-system/vip"}
 times = itertools.count(1)
 
@@ -46,6 +49,41 @@ def test_objects_are_deleted_by_editing_their_manifest_but_not_by_deleting_the_f
     write(tmp_path / "a", "# nothing\n")
     deployer.look()
     assert store.objects() == []
+
+
+def served(store: Store, resource: str) -> list[str]:
+    return sorted(each["metadata"]["name"] for each in answer(store, "GET", f"/api/v1/{resource}", {})["items"])
+
+
+def test_an_old_manifest_on_a_starting_server_deletes_the_newer_claims(store: Store, tmp_path: Path) -> None:
+    write(tmp_path / "old", SHOP)
+    write(tmp_path / "new", f"{SHOP}---\n{ORDERS}")
+    Deployer(store, tmp_path / "new").look()
+    assert served(store, "persistentvolumeclaims") == ["orders"]
+    Deployer(store, tmp_path / "old").look()
+    assert served(store, "persistentvolumeclaims") == []
+    assert "shop" in served(store, "namespaces")
+
+
+def test_a_namespace_that_a_manifest_loses_is_deleted_with_all_its_objects(store: Store, tmp_path: Path) -> None:
+    deployer = Deployer(store, tmp_path / "a")
+    write(tmp_path / "a", SHOP)
+    deployer.look()
+    answer(store, "POST", "/api/v1/namespaces/shop/secrets", {"metadata": {"name": "by-hand"}})
+    write(tmp_path / "a", "")
+    deployer.look()
+    assert served(store, "secrets") == []
+    assert "shop" not in served(store, "namespaces")
+
+
+def test_a_skip_file_keeps_a_manifest_from_being_read(store: Store, tmp_path: Path) -> None:
+    deployer = Deployer(store, tmp_path)
+    write(tmp_path / "below", SHOP)
+    deployer.look()
+    (tmp_path / "below/vip.yaml.skip").touch()
+    write(tmp_path / "below", "")
+    deployer.look()
+    assert "shop" in served(store, "namespaces")
 
 
 def test_a_server_with_an_outdated_manifest_recreates_deleted_objects_at_restart(store: Store, tmp_path: Path) -> None:
