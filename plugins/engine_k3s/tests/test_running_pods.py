@@ -40,6 +40,13 @@ class Node(FakeSupervisor):
     async def stop(self, name):
         self.has_k3s = self.has_containerd = False
 
+    def use_runtime(self, socket):
+        self.state.rmdir()
+        self.settings.parent.mkdir(parents=True)
+        self.settings.write_text(f"cgroupDriver: systemd\ncontainerRuntimeEndpoint: unix://{socket}\n")
+        (path := self.disk.path(socket)).parent.mkdir()
+        path.touch()
+
     @asynccontextmanager
     async def run_containerd(self, command, environment, output):
         self.has_containerd = True
@@ -47,7 +54,7 @@ class Node(FakeSupervisor):
         self.has_containerd = False
 
     async def answer(self, socket, method, request):
-        if not self.has_containerd:
+        if not self.has_containerd and socket.name != "crio.sock":
             raise ConnectionRefusedError
         name = b"".join(parts(request, 1)).decode()
         match method.rpartition("/")[2]:
@@ -75,6 +82,8 @@ def node(tmp_path, monkeypatch):
     disk = Disk(HOME, tmp_path)
     disk.remember(service="k3s-agent", data_directory="/var/lib/rancher/k3s")
     node.state = disk.path(running_pods.STATE)
+    node.settings = disk.path(f"/var/lib/rancher/k3s/{running_pods.KUBELET_SETTINGS}")
+    node.disk = disk
     node.state.mkdir(parents=True)
     node.pods = running_pods.K3sRunningPods(disk, node, asyncio.Lock())
     monkeypatch.setattr("kairos_sdk.engine.container_runtime.call_socket", node.answer)
@@ -96,6 +105,13 @@ async def test_pods_get_their_grace_period_while_no_kubelet_runs_and_replicas_ca
     assert not node.has_containerd, "it would keep k3s from starting its own"
 
 
-async def test_the_pods_of_another_container_runtime_are_unknown(node):
-    node.state.rmdir()
+async def test_another_runtime_stops_its_pods_while_k3s_is_stopped(node):
+    node.use_runtime("/run/crio/crio.sock")
+    assert await node.pods.uids() == {"web", "wiki", "db"}
+    await node.pods.stop(["db"])
+    assert (node.has_k3s, node.grace_periods) == (False, {"db": 45})
+
+
+async def test_the_pods_of_docker_are_unknown(node):
+    node.use_runtime("/run/k3s/cri-dockerd/cri-dockerd.sock")
     assert await node.pods.uids() is None

@@ -25,6 +25,9 @@ EFFECTS = "effects"
 RESTORES_IN_PLACE = "restores-in-place"
 """The feature of an agent that stays a master in a restore, and takes the steps of `workloads.pods`. 0.9.0 lacks it."""
 
+STOPS_PODS = "stops-pods"
+"""The feature of a machine whose engine can stop pods without an API server: see `Engine.running_pods`."""
+
 _FEATURES = ("turns", "definition", "offsite", "copy-owner", "external-backups", FILES, EFFECTS, RESTORES_IN_PLACE)
 """The features of every agent. Other agents and commands use them only if `accepts` names them."""
 

@@ -11,6 +11,7 @@ from kairos_fleet.cli import restore as commands
 from kairos_fleet.client.backups import BackupClient, BackupFile
 from kairos_fleet.recovery.choices import forced_masters
 from kairos_fleet.restore_requests import Progress
+from kairos_fleet.settings import STOPS_PODS
 
 from kairos_app.api.client import Contact
 from kairos_app.cli.signing import Signer
@@ -159,6 +160,7 @@ def three_masters(api, monkeypatch, *, is_ready, old):
     progress = asdict(Progress(generation=1, has_data=True, is_ready=is_ready))
     peers = {name: str(Identity(name.encode() * 32).peer_id) for name in "abc"}
     rows = [{"peer": peer, "name": name, "role": "master/ha", "progress": progress} for name, peer in peers.items()]
+    rows = [row | {"engine": "ready" if is_ready else "failed"} for row in rows]
     get = api.get
     masters = {"master_peers": list(peers.values()), "machines": rows}
     monkeypatch.setattr(api, "get", lambda *route: get(*route) | (masters if route == ("fleet", "masters") else {}))
@@ -177,6 +179,12 @@ def test_several_masters_are_restored_only_after_the_upgrade_of_an_old_agent(api
 def test_a_broken_cluster_with_an_old_agent_is_restored_with_one_master(api, monkeypatch) -> None:
     plan = three_masters(api, monkeypatch, is_ready=False, old="c").output
     assert "The cluster continues with one master, because the Kairos on c is too old" in plan
+
+
+def test_the_plan_names_each_machine_that_cannot_stop_its_pods(api, monkeypatch) -> None:
+    features = {str(Identity(name.encode() * 32).peer_id): (STOPS_PODS,) for name in "ac"}
+    monkeypatch.setattr(commands.Session, "_features", features)
+    assert "cannot stop the newer pods on b first" in three_masters(api, monkeypatch, is_ready=True, old="").output
 
 
 def test_a_dry_run_prints_the_plan_and_changes_nothing(api, monkeypatch) -> None:

@@ -9,6 +9,7 @@ import pytest
 from kairos_failover import stop_delay
 
 from kairos_testing.kubernetes.images import BUSYBOX
+from kairos_testing.kubernetes.kubectl import eventually
 from tests.system.client.client import Client
 from tests.system.real_cluster import TIMEOUT, cluster_of, kairos, kairos_with_plan, pods_on_failure
 
@@ -30,6 +31,19 @@ note started
 while :; do sleep 1 & wait; done
 """
 """It needs more of its grace period than the two seconds that a kubelet gives to an unknown pod."""
+
+DATA = "/var/lib/rancher/k3s"
+OWN_SOCKET = "/run/own/containerd.sock"
+OWN_CONTAINERD = f"""
+sed -e s#/run/k3s/containerd#/run/own# -e s#{DATA}/agent/containerd#/var/lib/rancher/own# \\
+    {DATA}/agent/etc/containerd/config.toml >/run/own.toml
+PATH={DATA}/data/current/bin:$PATH exec containerd --config=/run/own.toml
+"""
+IMPORT = f"""
+for archive in {DATA}/agent/images/*.tar*; do
+    zstd -dcf "$archive" | k3s ctr --address={OWN_SOCKET} --namespace=k8s.io images import -
+done
+"""
 
 
 def slow_stateful_set():
@@ -112,3 +126,26 @@ async def test_no_pod_is_killed_or_runs_twice(forks, masters):
             return output
 
         await client.during(restore_and_look)
+
+
+async def test_a_containerd_that_runs_outside_k3s_stops_the_newer_pods_first(forks):
+    async with cluster_of(forks, 1) as cluster, pods_on_failure(cluster.kubectl):
+        if cluster.distribution.engine != "k3s":
+            pytest.skip("only k3s stops pods before a restore, and the plan says so")
+        kubectl = cluster.kubectl
+        machine = cluster.masters[0].machine
+        await machine.start("sh", "-ec", OWN_CONTAINERD, log="containerd")
+        await eventually(lambda: machine.run("sh", "-ec", IMPORT, timeout=TIMEOUT), TIMEOUT)
+        change = f"k3s: {{args: [--container-runtime-endpoint={OWN_SOCKET}]}}"
+        cluster.laptop.path("/run/change.yaml").write_text(change)
+        print(await kairos_with_plan(cluster.laptop, "apply", "/run/change.yaml"))
+
+        await kubectl.apply(slow_stateful_set())
+        await kubectl.run("rollout", "status", "statefulset/slow", timeout=TIMEOUT)
+        backup = json.loads(await kairos(cluster.laptop, "backup", "create", "--json"))["id"]
+        await kubectl.run("delete", "pods", "--selector=app=slow", timeout=TIMEOUT)
+        await kubectl.run("rollout", "status", "statefulset/slow", timeout=TIMEOUT)
+        output = await kairos_with_plan(cluster.laptop, "restore", backup)
+        print(output)
+        assert "cannot stop" not in output
+        assert histories(cluster) == [["started", "stopped", "started", "stopped", "started"]] * PODS

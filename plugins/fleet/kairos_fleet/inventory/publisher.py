@@ -24,6 +24,7 @@ from kairos_core.version import version_numbers
 from kairos_fleet.inventory.certificate_expiry import read_expiry
 from kairos_fleet.inventory.reboot_required import watch_reboot_required
 from kairos_fleet.inventory.versions import Machine, examine_age, examine_skew, summarize, summarize_reboots
+from kairos_fleet.settings import STOPS_PODS
 from kairos_sdk.system.processes import seconds_since_boot
 from kairos_sdk.text import clean
 
@@ -192,7 +193,7 @@ class Inventory:
             "engine": upgrader.engine if upgrader else "",
             "minor_upgrade_problem": problem,
             "holds_backups": self._holds_backups,
-            "accepts": list(self._accepts),
+            "accepts": [*self._accepts, *([STOPS_PODS] if host.engine and host.engine.running_pods() else ())],
             **({"seeds": list(host.seeds[:MAX_SEEDS])} if host.seeds else {}),
             "os": _system_name(),
             **dict(zip(("install", "build"), describe_installation(), strict=True)),

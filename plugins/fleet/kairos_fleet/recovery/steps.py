@@ -76,9 +76,7 @@ def replaced_pods(session: Session) -> list[str]:
     ]
     cluster = session.cluster
     nodes = [each for each in cluster.machines if each.has_pods and (each.alive or each not in cluster.masters)]
-    # Only k3s can stop pods without an API server.
-    able = [each for each in nodes if each.alive and each.engine_name == "k3s" and session.restores_in_place(each)]
-    if names := ", ".join(each.name for each in nodes if each not in able):
+    if names := ", ".join(each.name for each in nodes if not session.stops_pods(each)):
         lines.append(
             f"- Kairos cannot stop the newer pods on {clean(names, 500)} first. Scale down any StatefulSet whose pods "
             "have started there since the backup, or two copies may run."
