@@ -3,13 +3,15 @@
 import asyncio
 import json
 from dataclasses import fields
+from functools import partial
 
 import pytest
 
 from kairos_testing.agents import until
 from kairos_testing.kubernetes import K3sRelease, selected_distribution
 from kairos_testing.kubernetes.kubectl import eventually
-from tests.system.real_cluster import KEY, TIMEOUT, are_ready, cluster_of, kairos
+from tests.system.client.client import Client
+from tests.system.real_cluster import TIMEOUT, are_ready, cluster_of, kairos, kairos_with_plan
 
 pytestmark = [
     pytest.mark.system,
@@ -48,7 +50,7 @@ async def release_with_disk(point):
     return with_disk(release, point)
 
 
-async def take_back_a_change(cluster, kept, database):
+async def take_back_a_change(cluster, client, kept, database):
     """Restore a backup with the namespace `kept` on the first master. `database` is its file on the disk."""
     master = cluster.masters[0]
     await eventually(lambda: cluster.kubectl.run("create", "namespace", kept), TIMEOUT)
@@ -57,8 +59,8 @@ async def take_back_a_change(cluster, kept, database):
     await cluster.kubectl.run("create", "namespace", "mistake")
     old_data = set(master.machine.path(DISK).glob("kairos.previous.until-*"))
 
-    words = ("kairos", "restore", backup, "--to", master.name, "--yes")
-    assert "The cluster is restored" in (await cluster.laptop.run(*words, env=KEY, timeout=3 * TIMEOUT)).stdout
+    restore = partial(kairos_with_plan, cluster.laptop, "restore", backup, "--to", master.name)
+    assert "The cluster is restored" in await client.during(restore)
     await cluster.connect()
     names = {each["metadata"]["name"] for each in (await cluster.kubectl.get("namespaces"))["items"]}
     assert kept in names
@@ -74,14 +76,15 @@ async def test_restores_and_a_growth_keep_the_database_on_its_disk(forks):
         machine = cluster.masters[0].machine
         machine.path(CHART).parent.mkdir(parents=True, exist_ok=True)
         machine.path(CHART).write_text("a chart")
-        await take_back_a_change(cluster, "with-sqlite", "state.db")
+        client = await Client.of(cluster)
+        await take_back_a_change(cluster, client, "with-sqlite", "state.db")
 
-        await kairos(cluster.laptop, "cluster", "grow", "--masters", "3", "--yes")
+        await client.during(partial(kairos_with_plan, cluster.laptop, "cluster", "grow", "--masters", "3"))
         await until(cluster.agents, are_ready, TIMEOUT, "Kubernetes is ready")
         await cluster.connect()
         await cluster.kubectl.get("namespace", "with-sqlite")
 
-        await take_back_a_change(cluster, "with-etcd", "etcd/member/snap/db")
+        await take_back_a_change(cluster, client, "with-etcd", "etcd/member/snap/db")
         assert machine.path(CHART).read_text() == "a chart"
         assert machine.path("/var/log/my-k3s.log").stat().st_size
         for former in cluster.workers:
@@ -94,8 +97,9 @@ async def test_restores_work_with_a_disk_for_etcd_alone_and_after_a_rotation_of_
     k3s = release.sections(elects=True)["k3s"]
     with_etcd = k3s | {"args": [*k3s.get("args", ()), "--cluster-init"]}
     async with cluster_of(forks, 1, distribution=release, k3s=with_etcd) as cluster:
-        await take_back_a_change(cluster, "with-etcd", "member/snap/db")
+        client = await Client.of(cluster)
+        await take_back_a_change(cluster, client, "with-etcd", "member/snap/db")
 
         # Until its next start, k3s refuses its own command for snapshots.
         await cluster.masters[0].machine.run("sh", "-ec", ROTATE, timeout=TIMEOUT)
-        await take_back_a_change(cluster, "after-the-rotation", "member/snap/db")
+        await take_back_a_change(cluster, client, "after-the-rotation", "member/snap/db")

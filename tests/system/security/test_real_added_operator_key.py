@@ -14,7 +14,8 @@ from kairos_testing.kubernetes.ingress import application_objects
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab
 from kairos_testing.sites import Laptop, default_token, minimal_config
-from tests.system.engines import provide_ingress, two_versions
+from tests.system.client.client import Client
+from tests.system.engines import two_versions
 from tests.system.real_cluster import TIMEOUT, are_ready, logs_on_failure, pods_on_failure
 from tests.token_holder import GIVE_ORDER, has_order
 
@@ -71,6 +72,14 @@ async def kairos(laptop, *words):
     return done.stdout
 
 
+async def operate(client, laptop, *words):
+    async def run():
+        done = await laptop.run("kairos", *words, "--yes", timeout=3 * TIMEOUT)
+        return f"$ kairos {' '.join(words)}\n{done.stderr}{done.stdout}"
+
+    await client.during(run)
+
+
 async def add_key(laptop, agents, master, distribution, token):
     """Follow docs/how-to/operator-key.md."""
     key = yaml.safe_load((await laptop.run("kairos", "operator", "create")).stdout)["p2p"]["operator"]
@@ -110,11 +119,11 @@ async def test_a_cluster_with_only_a_token_is_changed_and_upgraded_and_then_gets
 
         async with pods_on_failure(kubectl):
             await kairos(laptop, "get-kubeconfig", "--merge")
+            client = await Client.start(older, kubectl, laptop.machine, [each.machine for each in agents])
             change = LOW_PORTS if isinstance(older, K3sRelease) else "p2p: {images: {quota_mb: 4321}}"
             laptop.machine.path("/run/change.yaml").write_text(change)
-            await kairos(laptop, "apply", "/run/change.yaml", "--yes")
+            await operate(client, laptop, "apply", "/run/change.yaml")
 
-            await provide_ingress(older, kubectl)
             laptop.machine.path("/run/shop.tar").write_bytes(web_application("shop:1", PAGE))
             await kairos(laptop, "image", "push", "/run/shop.tar")
             await kubectl.apply(*application_objects("shop", f"{REGISTRY}/shop:1"))
@@ -123,7 +132,7 @@ async def test_a_cluster_with_only_a_token_is_changed_and_upgraded_and_then_gets
             if isinstance(older, K3sRelease):
                 await kubectl.run("create", "service", "nodeport", "low", "--tcp=80", "--node-port=4321")
 
-            await kairos(laptop, "upgrade", "kubernetes", newer.version, "--from", str(newer.directory), "--yes")
+            await operate(client, laptop, "upgrade", "kubernetes", newer.version, "--from", str(newer.directory))
             number = newer.version.partition("+")[0]  # k0s' programs omit the build
             assert (await laptop.run("kubectl", "get", "nodes")).stdout.count(number) == len(agents)
             await require_page(laptop, master.machine)
