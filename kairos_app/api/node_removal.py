@@ -28,7 +28,8 @@ class RemovalShape:
     `master_refusals` has the reason, or "", why a master cannot `leave` Kubernetes, become a worker (`demote`), or be
     erased while it is a member of etcd (`erase`). `is_leaving` is true once a role change cannot stop its drain.
     `other_etcd_members` counts the other masters that stay in etcd. It is 0 with an external database.
-    Unless the cluster `has_ready_master`, a refusal may end by itself.
+    Unless the cluster `has_ready_master`, a refusal may end by itself. For the plan of a master, the agent asks the
+    other masters, which may take 7 s.
     """
 
     peer: str
@@ -99,7 +100,7 @@ def _find(call: Call) -> PeerId:
 
 
 async def _removal(call: Call) -> Response:
-    return json_response(dict(call.control.removal(_find(call))))
+    return json_response(dict(await call.control.checked_removal(_find(call))))
 
 
 async def _ask_to_leave(call: Call) -> Response:

@@ -17,6 +17,7 @@ from kairos_app.control.guests import await_inheritance, guests_of
 from kairos_app.control.interface import Control, MachineStatus, NodeStatus
 from kairos_app.control.kubeconfig import admin_kubeconfig, ask_for_kubeconfig
 from kairos_app.control.machine_contact import catch_up
+from kairos_app.control.master_roll_call import find_silent_masters
 from kairos_app.control.node_report import NodeReport
 from kairos_app.control.operator_keys import describe_disagreement
 from kairos_app.control.order_service import SERVICE, OrderService
@@ -35,6 +36,7 @@ from kairos_core.cluster.generations.continuation import Change
 from kairos_core.cluster.joining.node_name import kubernetes_name
 from kairos_core.cluster.machine_lookup import MachineNames
 from kairos_core.cluster.masters import roles
+from kairos_core.cluster.masters.master_departure import without_silent
 from kairos_core.cluster.masters.role_authorization import may_set
 from kairos_core.cluster.removal import leave_requests
 from kairos_core.cluster.view import NodeEntry
@@ -56,7 +58,7 @@ from kairos_core.trust.signed_orders import ROLE, decode_order
 if TYPE_CHECKING:
     from kairos_core.interfaces.action import DashboardAction
     from kairos_core.runtime.signed_orders_driver import SignedOrdersDriver
-    from kairos_core.trust.signed_orders import OrderBook
+    from kairos_core.trust.signed_orders import Order, OrderBook
 
 
 class AgentControl(Control):
@@ -209,7 +211,7 @@ class AgentControl(Control):
                 "names. Store your own data in the bucket 'values'"
             )
         if bucket == ROLES and not self._has_operator_key:  # with an operator key, only signed orders count
-            self._check_role_request(key, value)
+            self._check_role_request(key, value, await find_silent_masters(self._node, [key]))
         try:
             self._driver.publish(bucket, key, value)
             await self._driver.saved()
@@ -248,7 +250,7 @@ class AgentControl(Control):
         if role.is_master and decision.masters is None and peer != decision.init:
             raise ControlError(roles.SECOND_MASTER)
 
-    def _check_role_request(self, subject: str, request: object) -> None:
+    def _check_role_request(self, subject: str, request: object, silent: frozenset[PeerId]) -> None:
         """Refuse a ledger entry or a signed order that gives up a needed master. Raises ControlError."""
         from kairos_app.control.removal import role_refusal  # noqa: PLC0415 - few agents need it
 
@@ -258,7 +260,7 @@ class AgentControl(Control):
             role = Role(name) if name else None
         except ValueError:  # all nodes ignore such a request
             return
-        it = Situation(self._reconciler.look(), self._reconciler.actions.decision)
+        it = Situation(without_silent(self._reconciler.look(), silent), self._reconciler.actions.decision)
         if it.view.overrides.get(peer) is role:  # a new operator key signs all orders again
             return
         if refusal := role_refusal(it, peer, role, has_etcd=self._has_etcd(it)):
@@ -291,24 +293,30 @@ class AgentControl(Control):
             await self._sleep_check.run()
 
     async def submit_orders(self, raws: Sequence[bytes]) -> None:
-        trust = self._trust_for(raws)
         if self._node.kind == "node" or not raws:
-            await trust.submit(raws)
+            silent = await find_silent_masters(self._node, [order.subject for order in self._role_orders(raws)])
+            await self._trust_for(raws, silent).submit(raws)
             return
         from kairos_app.control.order_delivery import OrderDelivery  # noqa: PLC0415 - only bridges need it
 
-        await OrderDelivery(self._node, trust, raws).run()
+        await OrderDelivery(self._node, self._trust_for(raws), raws).run()
 
     def give_orders(self, raws: Sequence[bytes]) -> None:
         self._trust_for(raws).give(raws)
 
-    def _trust_for(self, raws: Sequence[bytes]) -> SignedOrdersDriver:
+    def _trust_for(self, raws: Sequence[bytes], silent: frozenset[PeerId] = frozenset()) -> SignedOrdersDriver:
         """Return the driver that takes these orders. Raises ControlError if one asks for an impossible role."""
+        for order in self._role_orders(raws):
+            self._check_role_request(order.subject, order.body, silent)
+        return self._node.trust
+
+    def _role_orders(self, raws: Sequence[bytes]) -> list[Order]:
+        orders = []
         for raw in raws:
             with suppress(ProtocolError):  # the driver reports an invalid order
                 if decode_order(raw).kind == ROLE and (order := self._node.trust.book.check(raw)):
-                    self._check_role_request(order.subject, order.body)
-        return self._node.trust
+                    orders.append(order)
+        return orders
 
     async def new_generation(self, *, force: bool = False) -> int:
         return await request_generation(self._driver, self._reconciler, force=force)
@@ -320,7 +328,8 @@ class AgentControl(Control):
         await request_adoption(self._reconciler, cluster_id)
 
     async def leave(self, *, at_once: bool = False) -> None:
-        await request_leave(self._reconciler, at_once=at_once)
+        silent = await find_silent_masters(self._node, [] if at_once else [str(self._driver.me)])
+        await request_leave(self._reconciler, at_once=at_once, silent=silent)
 
     async def ask_to_leave(self, peer: PeerId) -> None:
         if peer == self._driver.me:
@@ -332,7 +341,14 @@ class AgentControl(Control):
             raise ControlError(refusal)
         await self.put(ROLES, str(peer), leave_requests.LEAVE_REQUEST)
 
-    def removal(self, peer: PeerId) -> Mapping[str, Any]:
+    async def checked_removal(self, peer: PeerId) -> Mapping[str, Any]:
+        plan = self.removal(peer)
+        is_progress = plan["state"] != "present" and not plan["is_me"]  # a command polls it
+        if is_progress or not plan["is_master"]:
+            return plan
+        return self.removal(peer, await find_silent_masters(self._node, [str(peer)]))
+
+    def removal(self, peer: PeerId, silent: frozenset[PeerId] = frozenset()) -> Mapping[str, Any]:
         from kairos_app.control.removal import describe_removal  # noqa: PLC0415 - few agents need it
 
         view = self._reconciler.look()
@@ -340,7 +356,8 @@ class AgentControl(Control):
         machine = view.nodes.get(peer) or self._absent_machines().get(peer)
         if machine is None:
             raise ControlError(f"no machine of this cluster has the peer id {peer}. See: kairos status")
-        plan = describe_removal(view, decision, machine, has_etcd=self._has_etcd(Situation(view, decision)))
+        has_etcd = self._has_etcd(Situation(view, decision))
+        plan = describe_removal(view, decision, machine, has_etcd=has_etcd, silent=silent)
         guests = sorted(guests_of(self._driver, peer))
         paths = set_aside_data_of(self._driver, peer)
         return {**plan, "guests": guests, "set_aside": paths}

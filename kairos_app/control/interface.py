@@ -189,6 +189,10 @@ class Control(ABC):
         """Return the plan and the progress of a machine's removal, as JSON. Raises ControlError."""
         raise ControlError(f"this node cannot remove {peer} from the network. Run on that machine: kairos leave")
 
+    async def checked_removal(self, peer: PeerId) -> Mapping[str, Any]:
+        """Like `removal`, but the plan for a master rests on the answers that the other masters give now."""
+        return self.removal(peer)
+
     def replacement(self, name: str, successor: str = "") -> Mapping[str, Any]:
         """Return the plan and the progress of a dead machine's replacement, as JSON. Raises ControlError."""
         raise ControlError(f"this node cannot replace {name}")

@@ -6,32 +6,38 @@ import logging
 
 from kairos_core.cluster import datastore
 from kairos_core.cluster.durable_state import Leaving
+from kairos_core.cluster.masters.master_departure import without_silent
 from kairos_core.cluster.removal import leave_requests
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.health.needed_masters import why_needed
 from kairos_core.health.situation import Situation
-from kairos_core.model import Role
+from kairos_core.model import PeerId, Role
 from kairos_core.runtime.gossip_driver import GossipDriver
 from kairos_core.runtime.reconciler_driver import ReconcilerDriver
 
 logger = logging.getLogger(__name__)
 
 
-async def request_leave(reconciler: ReconcilerDriver, *, at_once: bool) -> None:
-    """Make this machine leave the cluster and the network permanently. Raises ControlError."""
+async def request_leave(
+    reconciler: ReconcilerDriver, *, at_once: bool, silent: frozenset[PeerId] = frozenset()
+) -> None:
+    """Make this machine leave the cluster and the network permanently. Raises ControlError.
+
+    The masters in `silent` count as offline.
+    """
     if reconciler.spec.kind != "node":
         raise ControlError(
             "`kairos bridge` is not a cluster node; to disconnect it, stop it. Run this command on the node that "
             "should leave"
         )
     if not at_once:
-        _check_can_leave(reconciler)
+        _check_can_leave(reconciler, silent)
     await reconciler.leave(Leaving.AT_ONCE if at_once else Leaving.ORDERLY)
 
 
-def _check_can_leave(reconciler: ReconcilerDriver) -> None:
+def _check_can_leave(reconciler: ReconcilerDriver, silent: frozenset[PeerId]) -> None:
     """Raise ControlError if the cluster would stop without this machine."""
-    view = reconciler.look()
+    view = without_silent(reconciler.look(), silent)
     decision = reconciler.actions.decision
     durable = reconciler.actions.local.durable
     if decision is None or durable.served != decision.cluster_id:

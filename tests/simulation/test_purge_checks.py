@@ -182,3 +182,30 @@ async def kill_a_leaving_agent(lab):
 @pytest.mark.thorough
 def test_leave_does_not_take_a_killed_agent_for_one_that_has_left():
     run(kill_a_leaving_agent)
+
+
+async def give_up_two_masters_in_a_row(lab, has_key):
+    laptop, first, second, third = await form(lab, 3, 3, has_key=has_key)
+    peer = (await second.status())["me"]["peer"]
+    commands = [
+        (second, "uninstall", "--purge", "--yes"),
+        (second, "leave", "--yes"),
+        (laptop, "node", "remove", second.name, "--yes"),
+        (laptop, "role", "set", second.name, "worker"),
+    ]
+    if not has_key:  # this request has no plan before it
+        commands.append((first, "ledger", "set", "roles", peer, '{"role": "none"}'))
+    for agent, *words in commands:
+        await third.machine.power_off()
+        assert f"no quorum. Not ready: {third.name}" in await kairos(agent, *words, code=1), words
+        await third.machine.power_on()
+        await third.start()
+        await asyncio.sleep(2 * NOTICED)
+
+    await kairos(third, "leave", "--yes", "--no-wait")
+    assert "no quorum" in await refusal(second)
+
+
+@pytest.mark.parametrize("has_key", [False, pytest.param(True, marks=pytest.mark.thorough)])
+def test_no_master_is_given_up_a_moment_after_another_has_stopped_or_begun_to_leave(has_key):
+    run(give_up_two_masters_in_a_row, has_key)

@@ -1,15 +1,16 @@
 """Checks a machine before `kairos uninstall --purge` erases it.
 
-The agent is asked first. If it is stopped, hangs, or does not know its role yet, the same rule is applied to its saved
-state. That state cannot say who is online, so this module connects to the other agents, and each doubt counts against
-the purge: a machine needs this master unless it refuses the connection, and a master keeps the quorum only if it
-accepts it.
+The agent is asked first, and it asks the other masters. If it is stopped, hangs, or does not know its role yet, the
+same rule is applied to its saved state. That state cannot say who is online, so this module connects to the other
+agents, and each doubt counts against the purge: a machine needs this master unless it refuses the connection, and a
+master keeps the quorum only if it accepts it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import io
 import sys
 import time
 from collections.abc import Collection
@@ -79,6 +80,13 @@ def check_purge(purge: Purge) -> None:
     if has_kubernetes and not is_purging(purge.state):
         for state in unchecked:
             _check_saved_state(purge, state)
+
+
+def check_purge_again(purge: Purge) -> None:
+    """Repeat the check without its output. Another master may have stopped while the command asked its question."""
+    if not purge.force:
+        with contextlib.redirect_stderr(io.StringIO()):
+            check_purge(purge)
 
 
 async def _has_own_kubernetes(purge: Purge) -> bool:

@@ -122,7 +122,8 @@ def warn_of_erasure(client: ApiClient, removal: Removal | None) -> None:
     if refusal := master_refusal(removal, "erase"):
         click.echo(printable(f"Warning: --force overrides this check: {refusal}"), err=True)
     volumes = volume_lines(client, removal["node"], "lose its local volumes", is_online=False)
-    if lines := [*remaining_masters(removal), *belongings(removal), *volumes]:
+    masters = () if refusal else remaining_masters(removal)  # without a quorum, no master remains in service
+    if lines := [*masters, *belongings(removal), *volumes]:
         click.echo("\n".join(map(printable, ("Without the machine, the cluster will:", *lines))), err=True)
 
 

@@ -43,10 +43,14 @@ def obstacle(view: View, decision: Decision, peer: PeerId, *, has_etcd: bool, at
     if not staying:
         return Obstacle.OTHERS_LEAVE
     ready = staying.intersection(roles.ready_masters(view, decision))
+    if at_once:  # the others may finish leaving at any moment
+        ready = {each for each in ready if not is_asked_to_leave(view, decision, each)}
     if not has_etcd:
         return None if ready else Obstacle.NO_READY_MASTER
+    if at_once:
+        return None if 2 * len(ready) > len(staying | {peer}) else Obstacle.NO_QUORUM
     voters = ready | leaving
-    if peer in view.alive and not at_once:
+    if peer in view.alive:
         voters.add(peer)
     # etcd needs a majority to delete the member, and a majority of the remaining members afterwards.
     can_delete = 2 * len(voters) > len(masters | leaving)
@@ -130,6 +134,11 @@ def without_pending_roles(view: View, decision: Decision) -> View:
     """Return the cluster state in which each master counts as one until it has begun to leave."""
     masters = pending(view, decision)
     return as_staying(view, masters) if masters else view
+
+
+def without_silent(view: View, silent: frozenset[PeerId]) -> View:
+    """Return the cluster state in which the masters that have just failed to answer are offline."""
+    return replace(view, alive=view.alive - silent) if silent else view
 
 
 def as_staying(view: View, masters: set[PeerId]) -> View:
