@@ -11,7 +11,7 @@ from itertools import count
 from kairos_app.control.node_report import NodeReport
 from kairos_app.health.shared_findings import TOPIC, SharedFindings
 from kairos_core.interfaces.job import JobHost
-from kairos_core.model import Finding
+from kairos_core.model import Finding, Severity
 from kairos_sdk.host.blocking import in_thread
 from kairos_sdk.peers.entries import publish_entry
 
@@ -25,6 +25,8 @@ AFTER_ORDER = 0.5
 
 FURTHER_EVERY = 6
 """Checks after which the further problems are looked for, while there are none. That takes ten times as long."""
+
+_UNCHECKED = Finding("warnings", Severity.WRONG, "the agent cannot check its machine; see its log", code="check-failed")
 
 
 async def publish_findings(report: NodeReport, host: JobHost) -> None:
@@ -47,6 +49,8 @@ async def publish_findings(report: NodeReport, host: JobHost) -> None:
                 logger.exception("cannot publish this machine's findings")
             has_failed = True
             for_bridges = []
+            further = [_UNCHECKED]  # the last entry would go on saying that all is well
+            publish_entry(host, TOPIC, shared.update(further, for_bridges, time.monotonic()))
 
 
 async def _wait_for_remedy(report: NodeReport, host: JobHost, published: list[Finding]) -> None:

@@ -48,8 +48,9 @@ from kairos_core.health.master_reports import examine_cordons
 from kairos_core.health.situation import Situation
 from kairos_core.host.damaged_files import damaged_files
 from kairos_core.host.lan_addresses import is_linked, lan_addresses, routed_versions
-from kairos_core.interfaces import Discovery, Network
+from kairos_core.interfaces import Network
 from kairos_core.interfaces.job import Activity, Job, Metric
+from kairos_core.interfaces.supervision import JOB_FAILED, ask_each, examine_each
 from kairos_core.model import Cause, Finding, FindingKind, PeerId, Role, Severity
 from kairos_core.net.prefixes import ConnectedNetwork
 from kairos_core.registry.builtin_names import is_own
@@ -75,9 +76,7 @@ _LEDGER_NOT_SAVED = FindingKind("ledger-not-saved", cause=Cause.NONE, is_per_mac
 _ORDERS_NOT_SAVED = FindingKind("orders-not-saved", cause=Cause.NONE, is_per_machine=True)
 _NOT_SAVED = (_STATE_NOT_SAVED, _LEDGER_NOT_SAVED, _ORDERS_NOT_SAVED)
 _API_BALANCER_FAILED = FindingKind("api-balancer-failed", is_per_machine=True)
-_JOB_FAILED = FindingKind("job-failed", is_per_machine=True)
 _DISCOVERY_FAILED = FindingKind("discovery-failed", is_per_machine=True)
-_CHECK_FAILED = FindingKind("check-failed", is_per_machine=True)
 
 _IN_MACHINE_HEALTH = (DISK_READ_ONLY, CLOCK_SKEW.code)
 """The problems that the job `machine-health` tells the other machines."""
@@ -130,7 +129,7 @@ class NodeReport:
             quorum=self._reconciler.spec.rules.quorum,
             needed=largest_needed_to_start(view, self._reconciler.spec.rules),
             expected=self._reconciler.spec.rules.expected or 0,
-            nat=next((each.message for each in _findings_of(self._node.parts.discoveries) if each.check == _NAT), ""),
+            nat=next((each.message for each in examine_each(self._node.parts.discoveries) if each.check == _NAT), ""),
             facts={label: text for each in self._ask_jobs(lambda job: job.facts()) for label, text in each.items()},
             activities=self._activities(facts.situation),
             searching=self._reconciler.search_reason,
@@ -196,11 +195,7 @@ class NodeReport:
         return [metric for each in self._ask_jobs(lambda job: job.metrics()) for metric in each]
 
     def _ask_jobs[T](self, ask: Callable[[Job], T]) -> Iterator[T]:
-        for name, job in self._node.parts.jobs.items():
-            try:
-                yield ask(job)
-            except Exception:  # a bug in a plugin must not hide the rest of the status
-                logger.exception("the job %s failed to report its state", name)
+        return ask_each(self._node.parts.jobs, ask)
 
     def _plugin_rows(self) -> list[dict[str, str]]:
         chosen = self._node.parts.chosen
@@ -232,7 +227,7 @@ class NodeReport:
 
     def _of_jobs(self, situation: Situation, of_machines: Sequence[Finding]) -> list[Finding]:
         """Return the findings of the jobs. A bridge adds those that it has from the masters."""
-        own = list(_findings_of(self._node.parts.jobs))
+        own = list(examine_each(self._node.parts.jobs, self._node.jobs.errors))
         if self._node.kind == "node":
             return own
         shared = findings_of_masters(situation, self._node.job_host.cluster_entries(TOPIC))
@@ -318,12 +313,12 @@ class NodeReport:
     def further_problems(self) -> list[Finding]:
         """Return the rest of this machine's own problems, except those that the job `machine-health` publishes."""
         node = self._node
-        of_plugins = (*_findings_of(node.parts.discoveries), *_findings_of(node.parts.jobs))
+        of_plugins = (*examine_each(node.parts.discoveries), *examine_each(node.parts.jobs))
         of_agent = (*examine(replace(self.cluster_facts(), warnings=())), *self._of_damage())
         own = [each for each in (*of_agent, *of_plugins) if _is_of_one_machine(each)]
         role = self._reconciler.actions.role
         own += examine_host_networks(node.config, node.plugins, may_be_master=role is not None and role.is_master)
-        own += _findings_of(self.networks if self._is_attached else {})
+        own += examine_each(self.networks if self._is_attached else {})
         wrong = (each for each in own if each.verdict is Severity.WRONG)
         return [self._named(each) for each in wrong if each.code not in _IN_MACHINE_HEALTH]
 
@@ -335,7 +330,7 @@ class NodeReport:
             return []
         of_agent = (*node.leases.examine(), *(node.enrollment.examine() if node.enrollment else ()))
         found = [each for each in of_agent if each.code in _UNKNOWN_TO_BRIDGES]
-        found += _findings_of({name: job for name, job in node.parts.jobs.items() if self._may_lack_on_bridge(name)})
+        found += examine_each({name: job for name, job in node.parts.jobs.items() if self._may_lack_on_bridge(name)})
         return [self._named(each) for each in found if each.verdict is not Severity.OK and not _is_of_one_machine(each)]
 
     @property
@@ -366,7 +361,7 @@ class NodeReport:
             _error(self._driver.store_error, kind=_LEDGER_NOT_SAVED),
             _error(node.trust.save_error, kind=_ORDERS_NOT_SAVED),
             _error(self._failover.error, kind=_API_BALANCER_FAILED),
-            *(_error(error, kind=_JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
+            *(_error(error, kind=JOB_FAILED, subject=name) for name, error in node.jobs.errors.items()),
             *(_error(error, kind=_DISCOVERY_FAILED, subject=name) for name, error in node.discovery_errors.items()),
         ]
         errors = [each for each in found if each.message]
@@ -375,21 +370,21 @@ class NodeReport:
         return errors
 
     def _has_read_only_disk(self) -> bool:
-        of_jobs = _findings_of(self._node.parts.jobs)
+        of_jobs = examine_each(self._node.parts.jobs)
         return any(each.check == THIS_MACHINE and each.code == DISK_READ_ONLY for each in of_jobs)
 
     def doctor(self) -> tuple[Finding, ...]:
         if waiting := self._pending_approval:
-            return (waiting, *_findings_of(self._node.parts.discoveries))
+            return (waiting, *examine_each(self._node.parts.discoveries))
         facts = self.cluster_facts()
         of_machines = self._of_machines()
         findings = self._findings(facts, of_machines, self._of_jobs(facts.situation, of_machines))
         verdict = self._summary(facts, findings)
         # A network that is not attached runs its slower preflight checks instead.
-        rest = () if self._is_attached else _findings_of(self.networks)
+        rest = () if self._is_attached else examine_each(self.networks)
         paths = find_paths(self._node, map(self.state, self.networks))
         named = ((facts.view.nodes[peer].name, path) for peer, path in paths.items())
-        ways = (*_findings_of(self._node.parts.discoveries), *examine_forward(self._forward()), *examine_paths(named))
+        ways = (*examine_each(self._node.parts.discoveries), *examine_forward(self._forward()), *examine_paths(named))
         sites = examine_sites(self._node.job_host.me, self._node.job_host.cluster_members(), paths)
         return tuple(map(self._named, (verdict, *findings, *rest, *ways, *sites, *self._failover.examine())))
 
@@ -405,7 +400,7 @@ class NodeReport:
         missed = examine_vpn_address(self._reconciler.attachments.missed_address, name)
         found = (*examine(facts), *of_machines, *rejected, *missed, *of_jobs)
         of_others = examine_reach(facts.situation, read_reaches(self._driver, facts.view))
-        return (*found, *_findings_of(networks), *of_others)
+        return (*found, *examine_each(networks), *of_others)
 
     @property
     def _is_attached(self) -> bool:
@@ -473,17 +468,6 @@ def _bounded(activities: Sequence[Activity]) -> list[Activity]:
     from kairos_app.control.activities import bounded  # noqa: PLC0415 - an idle agent never needs it
 
     return bounded(activities)
-
-
-def _findings_of(providers: Mapping[str, Network | Discovery | Job]) -> Iterator[Finding]:
-    for name, provider in providers.items():
-        try:
-            findings = provider.examine()
-        except Exception as error:  # a bug in a plugin must not hide the other findings
-            logger.exception("the health checks of the plugin %s failed", name)
-            message = f"the plugin's health check failed with {error!r}"
-            findings = [Finding(name, Severity.WRONG, message, "see the agent's log", kind=_CHECK_FAILED, subject=name)]
-        yield from findings
 
 
 def figures(state: Mapping[str, Any]) -> dict[str, float]:

@@ -14,6 +14,7 @@ from kairos_core.crypto.keyring import hkdf
 from kairos_core.host.redaction import redacted
 from kairos_core.interfaces import Engine
 from kairos_core.interfaces.job import ClusterInfo, Job, JobHost, Member
+from kairos_core.interfaces.supervision import JobWithParts
 from kairos_core.model import EngineState, Finding, PeerId
 from kairos_core.settings import SecretStr
 
@@ -88,11 +89,13 @@ async def running(job: Job, host: JobHost) -> AsyncIterator[None]:
     try:
         yield
     finally:
+        errors = list(job.errors.values()) if isinstance(job, JobWithParts) else []
         task.cancel()
         done, _ = await asyncio.wait({task}, timeout=END_TIMEOUT)
         assert done, "the job keeps running after it was cancelled"
         with suppress(asyncio.CancelledError):
             task.result()
+        assert not errors, f"a part of the job fails: {errors}"
 
 
 async def check_job(make: Callable[[], Job]) -> None:

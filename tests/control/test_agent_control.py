@@ -80,7 +80,7 @@ async def test_the_status_of_a_new_node_lists_the_node_itself(control, node):
 
 
 async def test_findings_and_warnings_show_a_machine_name_instead_of_its_short_peer_id(control, node):
-    node.jobs.errors["backup"] = f"the copy on {node.driver.me.short} is damaged"
+    node.jobs._errors["backup"] = f"the copy on {node.driver.me.short} is damaged"
     assert control.status().warnings == ("the copy on edge-1 is damaged",)
     assert "the copy on edge-1 is damaged" in " ".join(finding.message for finding in control.doctor())
 

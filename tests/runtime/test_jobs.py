@@ -16,6 +16,7 @@ from kairos_core import Job, JobHost, Metric, NetworkError, ProtocolError
 from kairos_core.agent.agent import Node
 from kairos_core.config import parse_config
 from kairos_core.crypto.seal import seal_for, unseal
+from kairos_core.interfaces import supervision
 from kairos_core.registry.registry import load_plugins
 from kairos_core.runtime import jobs
 from kairos_testing.agents import Network
@@ -23,7 +24,7 @@ from kairos_testing.jobs import FakeJobHost
 
 
 async def test_a_failed_job_is_reported_and_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs, "RUN_AGAIN", 0)
+    monkeypatch.setattr(supervision, "RUN_AGAIN", 0)
     failures, told = [KeyError(1), NetworkError("no way")], []
 
     class Failing(Job):

@@ -16,9 +16,9 @@ from kairos_core.interfaces.loss import LossHandler
 def register_job(register: Register[Job]) -> None:
     register("apps", AppsJob, settings=VpnSettings, section="p2p.vpn", needs_root=False)
     register("private-ports", PrivatePortsJob, settings=AppSettings, section="p2p.apps")
-    register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn")
-    register("service-ports", ServicePortsJob, settings=VpnSettings, section="p2p.vpn")
-    register("zones", ZonesJob)
+    register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn", needs_root=True)
+    register("service-ports", ServicePortsJob, settings=VpnSettings, section="p2p.vpn", needs_root=True)
+    register("zones", ZonesJob, needs_root=True)
 
 
 @hookimpl

@@ -3,10 +3,10 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kairos_apps.lan_only import examine_lan_only
@@ -22,13 +22,14 @@ from kairos_apps.listing import (
 )
 from kairos_apps.settings import AppSettings
 from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream, VpnSettings
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import clean
+lazy from kairos_apps.master import IngressPublisher
+lazy from kairos_apps.monitor import Monitor
 
 if TYPE_CHECKING:
     from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode
-    from kairos_apps.master import IngressPublisher
-    from kairos_apps.monitor import Monitor
 
 _OUTAGES = "outages"
 """The check for a problem of one application. The health summary ignores it, even if it is wrong."""
@@ -46,11 +47,13 @@ _BLIND = FindingKind("applications-unchecked", is_per_machine=True, notifies_as_
 _CA_EXPIRING = FindingKind("https-ca-expiring", cause=Cause.NONE)
 
 
-class AppsJob(Job):
+class AppsJob(JobWithParts):
     """On a master, publishes the Ingresses, renews their certificates and watches the workloads.
 
     Every member reports the problems.
     """
+
+    name = TOPIC
 
     def __init__(self, vpn: VpnSettings | None = None) -> None:
         self._pool = (vpn or VpnSettings()).pool
@@ -58,23 +61,25 @@ class AppsJob(Job):
         self._publisher: IngressPublisher | None = None
         self._monitor: Monitor | None = None
 
-    async def run(self, host: JobHost) -> None:
-        self._host = host
-        if host.is_bridge:
-            return
-        await host.wait_until(lambda: host.kubeconfig)
-        from kairos_apps.master import IngressPublisher
-        from kairos_apps.monitor import Monitor
+    def start_parts(self, supervisor: Supervisor) -> None:
+        self._host = supervisor.host
+        if not supervisor.host.is_bridge:
+            supervisor.start("start", partial(self._start_on_master, supervisor))
 
+    async def _start_on_master(self, supervisor: Supervisor) -> None:
+        host = supervisor.host
+        await host.wait_until(lambda: host.kubeconfig)
         ports = host.job(PRIVATE_PORTS)
         self._publisher = IngressPublisher(host, is_closed=isinstance(ports, PrivatePortsJob) and ports.is_default)
-        self._monitor = Monitor(host, self._publisher)
+        supervisor.add("ingresses", self._publisher)
+        supervisor.start("monitor", partial(self._run_monitor, host, self._publisher))
+
+    async def _run_monitor(self, host: JobHost, publisher: IngressPublisher) -> None:
+        """Begin with a new monitor each time, because the verdicts of one that has failed are outdated."""
+        self._monitor = Monitor(host, publisher)
         try:
-            async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._publisher.run())
-                tasks.create_task(self._monitor.run())
+            await self._monitor.run()
         finally:
-            self._publisher = None
             self._monitor = None
 
     async def reports(self, after: str, name: str) -> Mapping[str, Any]:

@@ -71,6 +71,15 @@ class IngressPublisher:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        try:
+            await self._run()
+        except Exception:
+            self._writer.stop()
+            self._report(self.states, is_current=False)
+            self._mark_stale()
+            raise
+
+    async def _run(self) -> None:
         async with aclosing(self._sources), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_network())
             tasks.create_task(self._writer.run())

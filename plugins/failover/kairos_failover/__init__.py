@@ -13,7 +13,7 @@ from kairos_failover.settings import NAME, FailoverSettings
 
 @hookimpl
 def register_job(register: Register[Job]) -> None:
-    register(NAME, FailoverJob, settings=FailoverSettings, section="p2p.failover")
+    register(NAME, FailoverJob, settings=FailoverSettings, section="p2p.failover", needs_root=True)
 
 
 @hookimpl

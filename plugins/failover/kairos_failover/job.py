@@ -3,43 +3,51 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
-from kairos_core import ControlError, Finding, Job, JobHost, PeerService, Stream
+from kairos_core import ControlError, Finding, JobHost, PeerService, Stream
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_failover.settings import NAME, FailoverSettings
 from kairos_sdk.text import clean
+lazy from kairos_failover.node_monitor import NodeMonitor
+lazy from kairos_failover.service_lb import ServiceLb
+lazy from kairos_failover.spreader import Spreader
+lazy from kairos_failover.survey import Surveyor
 
-if TYPE_CHECKING:
-    from kairos_failover.master import Master
 
-
-class FailoverJob(Job):
+class FailoverJob(JobWithParts):
     """On a master, replaces the pods of lost machines."""
+
+    name = NAME
 
     def __init__(self, settings: FailoverSettings | None = None) -> None:
         self._settings = settings or FailoverSettings()
-        self._master: Master | None = None
+        self._surveyor: Surveyor | None = None
 
-    async def run(self, host: JobHost) -> None:
-        if host.is_bridge:
-            return
+    def start_parts(self, supervisor: Supervisor) -> None:
+        if not supervisor.host.is_bridge:
+            supervisor.start("start", partial(self._start_on_master, supervisor))
+
+    async def _start_on_master(self, supervisor: Supervisor) -> None:
+        """Start the parts when the master is first ready. They keep running while its API server is down."""
+        host = supervisor.host
         await host.wait_until(lambda: host.kubeconfig)
-        from kairos_failover.master import Master  # noqa: PLC0415 - only masters need it
-
-        self._master = Master(host, self._settings)
-        try:
-            await self._master.run()
-        finally:
-            self._master = None
-
-    def examine(self) -> Sequence[Finding]:
-        return self._master.examine() if self._master else ()
+        is_on = self._settings.enable
+        monitor = NodeMonitor(host, self._settings.after, is_on=is_on)
+        spreader = Spreader(host, is_on=is_on)
+        service_lb = ServiceLb(host, is_on=is_on)
+        self._surveyor = Surveyor(host, spreader.obstacles, is_on=is_on)
+        supervisor.add("node-monitor", monitor)
+        supervisor.add("spreader", spreader)
+        supervisor.add("service-lb", service_lb)
+        supervisor.add("surveyor", self._surveyor)
 
     async def risks(self, machine: str) -> Sequence[Finding]:
         """Return what the loss of a machine would stop, or with "" that of any machine. Raises KairosError."""
-        if self._master is None:
+        if self._surveyor is None:
             raise ControlError("it is not a ready master")
-        return await self._master.surveyor.findings(machine)
+        return await self._surveyor.findings(machine)
 
 
 async def answer_request(host: JobHost, request: Mapping[str, Any]) -> Mapping[str, Any]:

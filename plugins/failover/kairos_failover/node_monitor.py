@@ -64,6 +64,8 @@ class NodeMonitor:
 
     async def run(self) -> None:
         """Work until cancelled."""
+        self._evacuations.clear()  # their tasks have ended with an earlier run
+        self._silences.clear()
         cache = cache_of(self._host)
         async with (
             follow_nodes(cache, self._changed.set) as records,

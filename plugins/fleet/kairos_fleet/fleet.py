@@ -1,4 +1,4 @@
-"""Builds the parts of the plugin on one node, and runs them."""
+"""Builds the parts of the plugin on one node, and lists them for the supervisor."""
 
 from __future__ import annotations
 
@@ -6,16 +6,17 @@ import asyncio
 import hashlib
 import secrets
 import threading
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from kairos_core import Finding, JobHost, Stream
+from kairos_core import JobHost, Stream
 from kairos_core.host.files import APPLIED_SETTINGS
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_fleet.backup.backups import Backups
 from kairos_fleet.backup.holdings import Holdings
-from kairos_fleet.backup.mirror import keep_mirror, mirror_findings
+from kairos_fleet.backup.mirror import keep_mirror
 from kairos_fleet.certificates.renewal import Renewal
 from kairos_fleet.definition.backups import BackupDefinition
 from kairos_fleet.definition.keeper import Definitions
@@ -24,15 +25,14 @@ from kairos_fleet.definition.new_masters import NewMasters
 from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.effects.backup_first import BackupFirst
 from kairos_fleet.effects.encryption import LateEncryption
-from kairos_fleet.effects.steps import Effects
 from kairos_fleet.effects.workers import WorkerRestart
 from kairos_fleet.etcd.watch import EtcdWatch
 from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
+from kairos_fleet.offsite.backup_status import BackupStatus
 from kairos_fleet.offsite.expectation import TOPIC as OFFSITE_TOPIC
 from kairos_fleet.offsite.expectation import Expectation
-from kairos_fleet.offsite.report import State, offsite_findings, read_state
 from kairos_fleet.reachability import answer_ping
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
@@ -96,6 +96,7 @@ class Fleet:
             take_backup=self._take_backup, in_force=self._in_force, with_later_steps=self._with_later_steps
         )
         self.rollouts = Rollouts(host, self.directory, self.blobs, Actions(self, settings.accepts), callbacks)
+        self.inventory.is_upgrading = partial(self.rollouts.is_running, KUBERNETES)
         self.definitions = Definitions(host, self.directory, self.rollouts, self.inventory)
         self._expectation = Expectation(host, self.definitions, self.rollouts.actions)
         self.kept_release = KeptRelease(host, self.blobs, self.definitions, self.rollouts)
@@ -103,11 +104,10 @@ class Fleet:
         self.backups = Backups(holdings, self.inventory, backup)
         self.key_holders = KeyHolders(holdings, self.directory, lambda: self.definitions.current().uid)
         self.turns = LocalTurns(host, self.rollouts, self.inventory)
-        self.effects = Effects(
-            BackupFirst(host, self._take_backup),
-            LateEncryption(host, self.directory, self.rollouts, self.turns),
-            WorkerRestart(host, self.directory, self.rollouts),
-        )
+        self.backup_status = BackupStatus(self.backups, self.definitions)
+        self.backup_first = BackupFirst(host, self._take_backup)
+        self._encryption = LateEncryption(host, self.directory, self.rollouts, self.turns)
+        self.worker_restart = WorkerRestart(host, self.directory, self.rollouts)
         self.drain_losses = DrainLosses(host, self.rollouts.view)
         self.new_masters = NewMasters(self.directory, self.definitions, self.inventory, self.rollouts.actions)
         self.etcd = EtcdWatch(host)
@@ -152,51 +152,27 @@ class Fleet:
 
         return Usage(self.host)
 
-    async def run(self) -> None:
-        """Run the fleet plugin's background tasks until cancelled."""
-        tasks = [asyncio.create_task(part.run()) for part in (self.inventory, self.blobs, self.backups, self.rollouts)]
-        tasks += [asyncio.create_task(part.run()) for part in (self.definitions, self.turns, self.renewal, self.etcd)]
-        tasks.append(asyncio.create_task(keep_mirror(self.backups)))
-        tasks.append(asyncio.create_task(self._keep_offsite_copy()))
-        tasks.append(asyncio.create_task(self.effects.run()))
-        tasks.append(asyncio.create_task(self._follow_restores()))
-        tasks += [asyncio.create_task(part.run()) for part in (self.key_holders, self.kept_release, self._expectation)]
-        try:
-            await asyncio.gather(*tasks)
-        finally:
-            tasks += self._operations.values()
-            self._operations.clear()
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
-
-    def examine(self) -> Sequence[Finding]:
-        """Return the findings of all parts."""
-        outside = offsite_findings(self.backups, self.definitions.expected_copies())
-        backups = (*self.backups.health().findings(), *mirror_findings(self.host), *outside)
-        parts = (self.backups, self.key_holders, self.etcd, self.rollouts, self.definitions, self.turns, self.renewal)
-        versions = self.inventory.examine(is_upgrading=self.rollouts.is_running(KUBERNETES))
-        return (
-            *versions,
-            *backups,
-            *(finding for part in parts for finding in part.examine()),
-            *self.effects.examine(),
-        )
-
-    def outside_copy(self) -> State:
-        """Return the state of the copy outside the cluster."""
-        return read_state(self.backups, self.definitions.expected_copies())
-
-    def backup_facts(self) -> Mapping[str, str]:
-        """Return the line about backups for the status and the dashboard, with the age of the outside copy."""
-        health = self.backups.health()
-        facts = health.facts()
-        if outside := self.outside_copy().summary():
-            return {name: f"{text}; outside copy: {outside}" for name, text in facts.items()}
-        if health.is_only_on_master and not self.definitions.expected_copies():
-            advice = "Add a machine, or run: kairos backup mirror DESTINATION"
-            return {**facts, "backup copies": f"none; the backups are only on the master's own disk. {advice}"}
-        return facts
+    def start(self, supervisor: Supervisor) -> None:
+        """Start the parts. Their findings appear in this order."""
+        supervisor.add("inventory", self.inventory)
+        supervisor.add("files", self.blobs)
+        supervisor.report("backup-status", self.backup_status)
+        supervisor.add("backups", self.backups)
+        supervisor.add("key-holders", self.key_holders)
+        supervisor.add("etcd", self.etcd)
+        supervisor.add("rollouts", self.rollouts)
+        supervisor.add("definition", self.definitions)
+        supervisor.add("turns", self.turns)
+        supervisor.add("certificates", self.renewal)
+        supervisor.report("backup-first", self.backup_first)
+        supervisor.add("encryption", self._encryption)
+        supervisor.add("worker-restart", self.worker_restart)
+        supervisor.add("kept-release", self.kept_release)
+        supervisor.add("expected-copies", self._expectation)
+        supervisor.start("mirror", partial(keep_mirror, self.backups))
+        supervisor.start("offsite", self._keep_offsite_copy)
+        supervisor.start("restored-pods", self._follow_restores)
+        supervisor.start("operations", self._end_operations_at_exit)
 
     async def handle(self, stream: Stream, request: Message) -> Message | None:
         """Answer the request of a peer. Raises KairosError."""
@@ -235,6 +211,16 @@ class Fleet:
         cluster = self.host.cluster
         return definition.uid if cluster is None or definition.origin == cluster.origin else None
 
+    async def _end_operations_at_exit(self) -> None:
+        try:
+            await asyncio.Future()
+        finally:
+            tasks = list(self._operations.values())
+            self._operations.clear()
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
     async def _keep_offsite_copy(self) -> None:
         if self._offsite.destination and not self.host.is_bridge:
             from kairos_fleet.offsite.writer import Writer  # noqa: PLC0415 - most machines write no copy
@@ -258,7 +244,7 @@ class Fleet:
         return self.definitions.in_force(view)
 
     def _with_later_steps(self, summary: Summary) -> Summary:
-        return self.effects.encryption.with_progress(summary)
+        return self._encryption.with_progress(summary)
 
     async def _serve_downloads(self, stream: Stream, request: Message) -> Message:
         return (await self.blobs.downloads_of(self.host.me.peer)).to_json()

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
-from kairos_core import EngineState, Finding, Job, JobHost, Metric, NodePlan, PeerService, Role, Severity, Stream
+from kairos_core import EngineState, Finding, JobHost, NodePlan, PeerService, Role, Severity, Stream
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_fleet.settings import NAME, BackupSettings, FleetSettings
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.retention import RetentionSettings
+lazy from kairos_fleet.fleet import Fleet
 
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control
     from kairos_core import PeerId
-    from kairos_core.interfaces.job import Activity
-    from kairos_fleet.fleet import Fleet
 
 LONGEST_WAIT = 10
 """Seconds after the election at which the job starts, even if Kubernetes is still starting and needs the CPU."""
@@ -31,8 +32,10 @@ _NO_BACKUPS = Finding(
 )
 
 
-class FleetJob(Job):
+class FleetJob(JobWithParts):
     """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
+
+    name = NAME
 
     def __init__(
         self,
@@ -47,39 +50,34 @@ class FleetJob(Job):
         self._retention = retention or RetentionSettings()
         self._host: JobHost | None = None
         self._fleet: Fleet | None = None
-        self._opened = asyncio.Event()
 
-    async def run(self, host: JobHost) -> None:
-        self._host = host
-        await self._wait_until(host, lambda: host.cluster is not None)
+    def start_parts(self, supervisor: Supervisor) -> None:
+        self._host = supervisor.host
+        self._fleet = None
+        supervisor.start("start", partial(self._open_when_due, supervisor.host))
+
+    def start_due_parts(self) -> None:
+        host = self._host
+        if host and host.engine is None and host.cluster is not None:
+            self.open()
+
+    async def _open_when_due(self, host: JobHost) -> None:
+        await host.wait_until(lambda: self._fleet or host.cluster)
         with suppress(TimeoutError):
             async with asyncio.timeout(LONGEST_WAIT):
-                await self._wait_until(host, lambda: host.engine is None or host.engine_state is EngineState.READY)
-        await self.open().run()
-
-    async def _wait_until(self, host: JobHost, condition: Callable[[], bool]) -> None:
-        """Wait until `condition` returns True, or until an incoming request has started the fleet plugin early."""
-        if self._fleet is not None or condition():
-            return
-        waits = [asyncio.create_task(host.wait_until(condition)), asyncio.create_task(self._opened.wait())]
-        try:
-            (await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED))[0].pop().result()
-        finally:
-            for each in waits:
-                each.cancel()
+                await host.wait_until(lambda: host.engine is None or host.engine_state is EngineState.READY)
+        self.open()
 
     def open(self) -> Fleet:
-        """Return this node's `Fleet` object, which is created on first use.
+        """Return this node's `Fleet` object, whose parts start on first use.
 
         Raises OperationError before the job starts.
         """
-        if self._host is None:
-            raise OperationError("the agent is still starting. Try again in a few seconds")
         if self._fleet is None:
-            from kairos_fleet.fleet import Fleet  # noqa: PLC0415 - keeps the agent's start fast
-
-            self._fleet = Fleet(self._host, self._settings, self._backup, self._offsite, self._retention)
-            self._opened.set()
+            if self.supervisor is None:
+                raise OperationError("the agent is still starting. Try again in a few seconds")
+            self._fleet = Fleet(self.supervisor.host, self._settings, self._backup, self._offsite, self._retention)
+            self._fleet.start(self.supervisor)
         return self._fleet
 
     async def before_kubernetes(self, plan: NodePlan) -> None:
@@ -88,7 +86,7 @@ class FleetJob(Job):
             from kairos_fleet.first_start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
 
             await before_kubernetes(self.open(), plan)
-            await self.open().effects.backup.note(plan)
+            await self.open().backup_first.note(plan)
 
     @asynccontextmanager
     async def restart_turn(self) -> AsyncIterator[None]:
@@ -96,7 +94,7 @@ class FleetJob(Job):
 
         await self._started()
         async with self.open().turns.turn(NEW_CONFIGURATION, stops_at_failure=True):
-            await self.open().effects.backup.take()
+            await self.open().backup_first.take()
             yield
 
     async def _started(self) -> JobHost:
@@ -118,40 +116,18 @@ class FleetJob(Job):
             each.id in own and each.status not in ("aborted", "complete") for each in rollouts.summaries()
         )
 
-    def _fleet_for_status(self) -> Fleet | None:
-        """Return the `Fleet` if it is due. A command may ask a new bridge before `run` has noticed the cluster."""
-        host = self._host
-        return self.open() if host and host.engine is None and host.cluster is not None else self._fleet
-
     def examine(self) -> Sequence[Finding]:
         notes = (_NO_BACKUPS,) if self._lacks_backups() else ()
-        fleet = self._fleet_for_status()
-        return (*(fleet.examine() if fleet else ()), *notes)
+        return (*super().examine(), *notes)
 
     def facts(self) -> Mapping[str, str]:
         notes = {"backup": "none, because automatic roles are off"} if self._lacks_backups() else {}
-        if (fleet := self._fleet_for_status()) is None:
-            return notes
-        local = {**fleet.renewal.facts(), **fleet.turns.facts(), **notes}
-        versions = {**fleet.inventory.facts(), **fleet.definitions.facts()}
-        return {**versions, **fleet.backup_facts(), **fleet.rollouts.facts(), **local}
-
-    def activities(self) -> Sequence[Activity]:
-        if (fleet := self._fleet_for_status()) is None:
-            return ()
-        return (*fleet.rollouts.activities(), *fleet.turns.activities(), *fleet.effects.activities())
+        return {**super().facts(), **notes}
 
     def machine_details(self) -> Mapping[PeerId, Mapping[str, str | int]]:
-        fleet = self._fleet_for_status()
-        return {peer: each.details for peer, each in fleet.inventory.machines().items()} if fleet else {}
-
-    def metrics(self) -> Sequence[Metric]:
-        if (fleet := self._fleet) is None:
-            return ()
-        statuses = [str(each.status) for each in fleet.rollouts.summaries()]
-        halted = Metric("rollouts_halted", "Rollouts that have halted because of a failure", statuses.count("halted"))
-        parts = (fleet.backups.health(), fleet.outside_copy(), fleet.renewal, fleet.etcd)
-        return (*([halted] if statuses else []), *(metric for part in parts for metric in part.metrics()))
+        self.start_due_parts()
+        machines = self._fleet.inventory.machines() if self._fleet else {}
+        return {peer: each.details for peer, each in machines.items()}
 
     def _lacks_backups(self) -> bool:
         """Return True if Kubernetes runs outside an elected cluster, where no master takes backups."""

@@ -30,7 +30,7 @@ async def _list(call: Call) -> Response:
     fleet = await fleet_of(call.control)
     backups = fleet.backups
     listed = [_document(each) for each in await backups.listing()]
-    offsite = fleet.outside_copy().to_json()
+    offsite = fleet.backup_status.outside_copy().to_json()
     paths = [os.path.abspath(each) for each in backups.host.config_paths]  # noqa: ASYNC240 - reads no file
     return json_response(
         {"scope": backups.holdings.scope, "backups": listed, "offsite": offsite, "config_paths": paths}

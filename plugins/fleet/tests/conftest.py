@@ -92,9 +92,11 @@ class Node(FakeJobHost):
     async def stop(self) -> None:
         task, self.task = self.task, None
         if task is not None:
+            errors = dict(self.jobs["fleet"].errors)
             task.cancel()
             with suppress(asyncio.CancelledError):
                 await task
+            assert not errors
 
     async def open_stream(self, peer: PeerId, service: str) -> Stream:
         target = self.network.nodes.get(peer)

@@ -427,7 +427,8 @@ async def test_the_version_inventory_is_updated_after_a_kubernetes_upgrade(netwo
             await asyncio.sleep(0)
     await network.until(boss.warnings)
     assert boss.warnings() == ["wrong: unsupported version skew: Kubernetes on one is newer than on a master (1.33)"]
-    assert boss.fleet.inventory.examine(is_upgrading=True) == ()  # the undo of an upgrade begins with the master
+    boss.fleet.inventory.is_upgrading = lambda: True
+    assert boss.fleet.inventory.examine() == ()  # the undo of an upgrade begins with the master
     assert boss.jobs["fleet"].facts()["versions"] == (
         f"Kairos {__version__} (boss, one), unknown ({evil.peer.short}); Kubernetes v1.33.4 (boss), v1.34.0 (one)"
     )

@@ -75,7 +75,7 @@ def stored(nas):
 
 
 def codes(node):
-    return {each.code for each in node.fleet.examine() if each.code.startswith("backup-offsite")}
+    return {each.code for each in node.jobs["fleet"].examine() if each.code.startswith("backup-offsite")}
 
 
 def of_cluster(node, uid):

@@ -36,9 +36,8 @@ TAG_DELAY = 5.0
 class Fetcher:
     """The store of one machine. `files` has the images of each signed file; no other file is fetched or served."""
 
-    def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, quota: int, placement: Callable[[], Placement]) -> None:
+    def __init__(self, host: JobHost, quota: int, placement: Callable[[], Placement]) -> None:
         self._host = host
-        self._tasks = tasks
         self._placement = placement
         self.files: dict[Blob, list[Image]] = {}
         self.store = BlobStore(
@@ -46,6 +45,16 @@ class Fetcher:
         )
         self.blobs = Blobs(host, self.store, service=NAME, may_read=lambda _, blob: blob in self.files)
         self._running: dict[Blob, asyncio.Task[OperationError | None]] = {}
+
+    async def run(self) -> None:
+        """Wait until cancelled, and then end the transfers."""
+        try:
+            await asyncio.Future()
+        finally:
+            transfers = list(self._running.values())
+            for each in transfers:
+                each.cancel()
+            await asyncio.gather(*transfers, return_exceptions=True)
 
     async def fetch(self, blob: Blob) -> None:
         """Verify a file, and fetch it if it is missing or damaged. Raises OperationError.
@@ -88,7 +97,7 @@ class Fetcher:
 
     def _start(self, blob: Blob) -> asyncio.Task[OperationError | None]:
         if blob not in self._running:
-            self._running[blob] = self._tasks.create_task(self._try(blob))
+            self._running[blob] = asyncio.create_task(self._try(blob))
         return self._running[blob]
 
     async def _try(self, blob: Blob) -> OperationError | None:

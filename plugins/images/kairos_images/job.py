@@ -2,63 +2,56 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
+from functools import partial
 
-from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Stream
+from kairos_core import ControlError, Job, JobHost, PeerService, Stream
 from kairos_core.interfaces.job import ReservedPort
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_images.settings import NAME, PORT, USES, ImageSettings, prefix
-
-if TYPE_CHECKING:
-    from kairos_images.library import Library
+lazy from kairos_images.library import Library
 
 
-class ImagesJob(Job):
+class ImagesJob(JobWithParts):
     """Holds pushed images, and serves them to this node's container runtime."""
+
+    name = NAME
 
     def __init__(self, settings: ImageSettings | None = None) -> None:
         self._quota = (settings or ImageSettings()).quota_mb * 1_000_000
-        self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._library: Library | None = None
 
-    async def run(self, host: JobHost) -> None:
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                self._running = host, tasks
-                if not (host.state_directory / NAME).exists():
-                    await host.wait_until(lambda: _has_images(host))
-                self.library()
-        finally:
-            self._running = self._library = None
+    def start_parts(self, supervisor: Supervisor) -> None:
+        self._library = None
+        if (supervisor.host.state_directory / NAME).exists():
+            self.library()
+        else:
+            supervisor.start("start", partial(self._wait_for_images, supervisor.host))
+
+    def start_due_parts(self) -> None:
+        if self.supervisor and self._library is None and _has_images(self.supervisor.host):
+            self.library()
+
+    async def _wait_for_images(self, host: JobHost) -> None:
+        await host.wait_until(lambda: _has_images(host))
+        self.library()
 
     @property
     def is_unused(self) -> bool:
         """True if the job is running, and this machine knows no image."""
-        return self._running is not None and self._library is None
+        return self.supervisor is not None and self._library is None
 
     def library(self) -> Library:
         """Return this machine's images. Raises ControlError unless the job is running."""
-        if self._running is None:
+        if self.supervisor is None:
             raise ControlError("the agent is still starting. Try again in a few seconds")
         if self._library is None:
-            from kairos_images.library import Library  # noqa: PLC0415 - many clusters never need it
-
-            host, tasks = self._running
-            self._library = Library(host, tasks, self._quota)
-            tasks.create_task(self._library.run())
+            self._library = Library(self.supervisor.host, self._quota)
+            self._library.start(self.supervisor)
         return self._library
-
-    def examine(self) -> Sequence[Finding]:
-        if self._running and self._library is None and _has_images(self._running[0]):
-            self.library()  # a command may ask a new bridge before `run` has noticed them
-        return list(self._library.findings()) if self._library else ()
 
     def reserved_ports(self) -> Sequence[ReservedPort]:
         return [ReservedPort(f"{PORT}/tcp", "pushed images")]
-
-    def metrics(self) -> Sequence[Metric]:
-        return self._library.metrics() if self._library else ()
 
 
 def _has_images(host: JobHost) -> bool:

@@ -6,9 +6,10 @@ import asyncio
 import itertools
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kairos_core import Finding, JobHost, KairosError, Metric, Severity, Stream
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_core.model import Command, FindingKind, Remedy
 from kairos_images.catalog import CURRENT, Image, distinct, read_images
 from kairos_images.fetcher import RECONNECT_TIME, Fetcher
@@ -22,9 +23,7 @@ from kairos_sdk.peers.messages import Message
 from kairos_sdk.peers.progress import ask_progress
 from kairos_sdk.transfers.retry import StallTimer
 from kairos_sdk.transfers.watch import TransferState
-
-if TYPE_CHECKING:
-    from kairos_images.survey import Survey
+lazy from kairos_images.survey import Survey
 
 SETTLE = 1.5
 """Seconds to wait for the entries of all nodes after the first push. With less, more nodes start to copy."""
@@ -50,13 +49,13 @@ _REGISTRY_FAILED = FindingKind("registry-failed", is_per_machine=True)
 class Library:
     """The images of one machine. A bridge only offers its uploads, and holds nothing."""
 
-    def __init__(self, host: JobHost, tasks: asyncio.TaskGroup, quota: int) -> None:
+    def __init__(self, host: JobHost, quota: int) -> None:
         self._host = host
-        self._tasks = tasks
+        self._tasks = asyncio.TaskGroup()
         self._survey: Survey | None = None
         self._known: tuple[object, Placement] | None = None  # the last placement, and what it was made from
         self._reconciled: tuple[Sequence[Image], Placement] | None = None
-        self.fetcher = Fetcher(host, tasks, quota, self._placement)
+        self.fetcher = Fetcher(host, quota, self._placement)
         self._store = self.fetcher.store
         self._registry = Registry(self.fetcher)
         self._values: object = None
@@ -67,19 +66,28 @@ class Library:
         self._copying: dict[str, asyncio.Task[None]] = {}
         self._store.pins.append(lambda: {blob.digest for image in self._kept for blob in image.files})
 
+    def start(self, supervisor: Supervisor) -> None:
+        """Start the parts of the plugin."""
+        supervisor.add("library", self)
+        supervisor.add("fetcher", self.fetcher)
+        supervisor.add_when("survey", lambda: self._host.kubeconfig, self._create_survey)
+
     async def run(self) -> None:
         """Work until cancelled."""
+        self._reconciled = None
+        self._copying.clear()
         self._read_tags()
         self._kept = self._images  # nothing may be deleted before the holders are known
-        self._tasks.create_task(self.fetcher.blobs.run())
-        if self._host.is_bridge:
-            self._kept = []
-            async for _ in self._host.changes():
-                self._read_tags()
-        self._tasks.create_task(self._survey_as_a_master())
-        while True:
-            await self._serve_while_needed()
-            await self._host.wait_until(self._read_tags)
+        async with asyncio.TaskGroup() as self._tasks:
+            # The sweep is no part of its own, because it would delete the files of tags that were never read.
+            self._tasks.create_task(self.fetcher.blobs.run())
+            if self._host.is_bridge:
+                self._kept = []
+                async for _ in self._host.changes():
+                    self._read_tags()
+            while True:
+                await self._serve_while_needed()
+                await self._host.wait_until(self._read_tags)
 
     def listing(self) -> list[dict[str, Any]]:
         """Describe each image, for the API."""
@@ -110,8 +118,11 @@ class Library:
         request = {"request": "progress", "digest": sha256}
         return await ask_progress(self.fetcher.blobs.client, copying[0].peer, request)
 
-    def findings(self) -> Iterator[Finding]:
-        """Yield the problems of this node's registry, and of the cluster's tags."""
+    def examine(self) -> Sequence[Finding]:
+        """Return the problems of this node's registry, and of the cluster's tags."""
+        return list(self._findings())
+
+    def _findings(self) -> Iterator[Finding]:
         if self._registry.problem:
             yield Finding(NAME, Severity.WRONG, self._registry.problem, Command("ss -ltnp"), kind=_REGISTRY_FAILED)
         if self._host.is_bridge:  # a command may ask before `run` has seen the last change
@@ -165,12 +176,9 @@ class Library:
             Metric("image_store_bytes", "Disk space of pushed images on this machine", self._store.used),
         )
 
-    async def _survey_as_a_master(self) -> None:
-        await self._host.wait_until(lambda: self._host.kubeconfig is not None)
-        from kairos_images.survey import Survey  # noqa: PLC0415 - workers never need it
-
+    def _create_survey(self) -> Survey:
         self._survey = Survey(self._host, self._current_images)
-        await self._survey.run()
+        return self._survey
 
     async def _answer_uses(self, request: Message) -> Message:
         if self._survey is None:

@@ -422,7 +422,7 @@ async def test_an_image_that_a_full_entry_cannot_list_is_not_reported_as_lost(cl
     cluster.tags[key("kairos", "other:1")] = write_tag("other:1", {CURRENT: await cluster.upload(b"other")})
     cluster.sign(current=await cluster.upload(b"index"))
     await until(lambda: {b"index", b"other"} <= node.files and node.published(NAME)[node.me.peer]["held"])
-    await until(lambda: [each.code for each in node.library.findings()] == ["too-many-images"])
+    await until(lambda: [each.code for each in node.library.examine()] == ["too-many-images"])
     assert {each.name: each.value for each in node.library.metrics()}["images_without_holder"] == 0
 
 

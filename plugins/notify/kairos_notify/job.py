@@ -4,35 +4,38 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import Any
 
-from kairos_core import ControlError, Finding, Job, JobHost, PeerId, PeerService, Stream
-from kairos_notify.naming import NAME, destinations_key
+from kairos_core import ControlError, Finding, JobHost, PeerId, PeerService, Stream
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
+from kairos_notify.naming import NAME, NOTIFIER, destinations_key
+lazy from kairos_notify.notifier import Notifier
 
-if TYPE_CHECKING:
-    from kairos_notify.notifier import Notifier
 
-
-class NotifyJob(Job):
+class NotifyJob(JobWithParts):
     """Publishes this machine's problems. On a sender, it also delivers the messages."""
+
+    name = NAME
 
     def __init__(self) -> None:
         self._host: JobHost | None = None
         self._destinations = ""
         self._notifier: Notifier | None = None
 
-    async def run(self, host: JobHost) -> None:
-        self._destinations = destinations_key(host)
-        self._host = host
-        if host.is_bridge:
-            return
+    def start_parts(self, supervisor: Supervisor) -> None:
+        self._destinations = destinations_key(supervisor.host)
+        self._host = supervisor.host
+        if not supervisor.host.is_bridge:
+            supervisor.start(NOTIFIER, partial(self._notify, supervisor))
+
+    async def _notify(self, supervisor: Supervisor) -> None:
+        host = supervisor.host
         me = host.me.peer
         while True:
             # An entry without a destination is left from before a restart, and must be deleted.
             await host.wait_until(lambda: host.signed_values(self._destinations) or me in host.cluster_entries(NAME))
-            from kairos_notify.notifier import Notifier
-
-            self._notifier = Notifier(host)
+            self._notifier = Notifier(supervisor)
             try:
                 await self._notifier.run()
             finally:

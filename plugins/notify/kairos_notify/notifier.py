@@ -10,11 +10,13 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ControlError, JobHost, PeerId
+from kairos_core import ControlError, PeerId
+from kairos_core.interfaces.supervision import JOB_FAILED, Supervisor
 from kairos_notify.destinations import Destination, destinations_of, seal_key
 from kairos_notify.keys import Keys
-from kairos_notify.naming import NAME, destinations_key
+from kairos_notify.naming import NAME, NOTIFIER, destinations_key
 from kairos_notify.observer import Observer
+from kairos_notify.problems import fields_of, read_problem
 from kairos_notify.reports import Report, texts_in
 from kairos_notify.samples import sample_of
 from kairos_notify.senders import masters_of, may_send, senders_of, topic_of
@@ -38,8 +40,9 @@ MACHINES_PER_INTERVAL = 100
 class Notifier:
     """The plugin on one node."""
 
-    def __init__(self, host: JobHost) -> None:
-        self._host = host
+    def __init__(self, supervisor: Supervisor) -> None:
+        self._supervisor = supervisor
+        self._host = host = supervisor.host
         self._me = host.me.peer
         self._observer = Observer(host)
         self._keys = Keys(host)
@@ -56,6 +59,17 @@ class Notifier:
 
     async def run(self) -> None:
         """Return when the last destination is removed, and this machine's entries are deleted."""
+        try:
+            await self._run()
+        except Exception:
+            # The senders know only the problems that this part publishes, so they would never hear of its own.
+            part = self._supervisor.full_name(NOTIFIER)
+            message = f"the job {part} has failed, so this machine reports no problems"
+            self._report.add(read_problem(JOB_FAILED.code, part, message, "see the agent's log", fields_of(JOB_FAILED)))
+            publish_entry(self._host, NAME, self._report.entry(texts_in(self._entry, "sends")))
+            raise
+
+    async def _run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             watcher = tasks.create_task(self._watch())
             next_check = 0.0
@@ -125,7 +139,8 @@ class Notifier:
                 from kairos_notify.channel import Channel  # noqa: PLC0415 - only senders need it
 
                 channel = Channel(self._host, wanted[each], key)
-                self._channels[each] = channel, tasks.create_task(channel.run())
+                delivering = self._supervisor.keep_running(f"destination-{wanted[each].name}", channel.run)
+                self._channels[each] = channel, tasks.create_task(delivering)
 
     async def _cancel_silence(self, channel: Channel) -> None:
         if not await channel.cancel_silence():

@@ -79,6 +79,10 @@ class Report:
         self._sees = (seen & self._last_seen) | (self._sees & (seen | self._last_seen))
         self._last_seen = seen
 
+    def add(self, problem: Problem) -> None:
+        """Report a problem at once, and before the others. It ends like one that a check has found."""
+        self._reported = {problem.key: problem} | self._reported
+
     def entry(self, sends: Sequence[str]) -> dict[str, Any] | None:
         """Return the entry to publish. `sends` are the IDs of this machine's destinations."""
         problems = list(self._reported.values())[:MAX_REPORTED]

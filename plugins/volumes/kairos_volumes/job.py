@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
+from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_core.model import Command
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
@@ -25,17 +26,19 @@ from kairos_volumes.topics import (
     has_volumes,
     of_master,
 )
+lazy from kairos_volumes.parts import Parts
 
 if TYPE_CHECKING:
     from kairos_core.interfaces.job import Activity
-    from kairos_volumes.parts import Parts
 
 DEFAULT_STATE = Path("/var/lib/kairos")
 """The state directory in which `remove` looks, since it gets no host."""
 
 
-class VolumesJob(Job):
+class VolumesJob(JobWithParts):
     """Backs up this node's volumes, holds the backups of other nodes, and on a master directs both."""
+
+    name = NAME
 
     def __init__(
         self,
@@ -46,29 +49,27 @@ class VolumesJob(Job):
         self._settings = settings or VolumeSettings()
         self._offsite = offsite or OffsiteSettings()
         self._retention = retention or RetentionSettings()
-        self._running: tuple[JobHost, asyncio.TaskGroup] | None = None
         self._parts: Parts | None = None
 
-    async def run(self, host: JobHost) -> None:
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                self._running = host, tasks
-                if (host.state_directory / NAME).exists():
-                    self.parts().resume()
-                has_local_path = os.path.isdir(LOCAL_PATH)  # noqa: ASYNC240 - once, at the start
-                async for _ in host.changes():
-                    if host.kubeconfig is not None and host.cluster is not None:
-                        self.parts().start("master")
-                    else:
-                        _mark_as_waiting(host)
-                    if has_volumes(host, host.me.peer):
-                        self.parts().start("owner")
-                    is_provisioned = host.engine is not None and host.engine.needs_storage_class
-                    if is_provisioned and (has_local_path or has_volumes(host, host.me.peer)):
-                        self.parts().start("directories")
-                    self._follow_offsite(host)
-        finally:
-            self._running = self._parts = None
+    def start_parts(self, supervisor: Supervisor) -> None:
+        self._parts = None
+        if (supervisor.host.state_directory / NAME).exists():
+            self.parts().resume()
+        supervisor.start("start", partial(self._start_needed_parts, supervisor.host))
+
+    async def _start_needed_parts(self, host: JobHost) -> None:
+        has_local_path = os.path.isdir(LOCAL_PATH)  # noqa: ASYNC240 - once, at the start
+        async for _ in host.changes():
+            if host.kubeconfig is not None and host.cluster is not None:
+                self.parts().start("master")
+            else:
+                _mark_as_waiting(host)
+            if has_volumes(host, host.me.peer):
+                self.parts().start("owner")
+            is_provisioned = host.engine is not None and host.engine.needs_storage_class
+            if is_provisioned and (has_local_path or has_volumes(host, host.me.peer)):
+                self.parts().start("directories")
+            self._follow_offsite(host)
 
     def _follow_offsite(self, host: JobHost) -> None:
         if self._offsite.destination and self._offsite.volumes and not host.is_bridge:
@@ -80,12 +81,10 @@ class VolumesJob(Job):
 
     def parts(self) -> Parts:
         """Return the parts of the plugin on this machine. Raises ControlError unless the job is running."""
-        if self._running is None:
+        if self.supervisor is None:
             raise ControlError("the agent is still starting. Try again in a few seconds")
         if self._parts is None:
-            from kairos_volumes.parts import Parts  # noqa: PLC0415 - most workers never need it
-
-            self._parts = Parts(*self._running, self._settings, self._retention)
+            self._parts = Parts(self.supervisor, self._settings, self._retention)
         return self._parts
 
     def examine(self) -> Sequence[Finding]:
@@ -95,10 +94,10 @@ class VolumesJob(Job):
             findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
         if self._parts is not None:
             findings += self._parts.findings.values()
-        if self._running and self._running[0].cluster_entries(OFFSITE):
+        if self.supervisor and self.supervisor.host.cluster_entries(OFFSITE):
             from kairos_volumes.offsite.report import offsite_findings  # noqa: PLC0415 - most agents never need it
 
-            findings += offsite_findings(self._running[0])
+            findings += offsite_findings(self.supervisor.host)
         if not findings and self._count("recent") < self._count("count"):
             return [Finding("volumes", Severity.NOTE, self.facts()["volumes"], _LIST, code="volume-backups-pending")]
         return findings or [Finding(check, Severity.OK, text) for check, text in self.facts().items()]
@@ -109,10 +108,10 @@ class VolumesJob(Job):
         recent = self._count("recent")
         names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
         parts = [f"{recent} of {count} have a recent backup", f"check {names}" if names else ""]
-        if self._running and self._running[0].cluster_entries(OFFSITE):
+        if self.supervisor and self.supervisor.host.cluster_entries(OFFSITE):
             from kairos_volumes.offsite.report import offsite_summary  # noqa: PLC0415 - most agents never need it
 
-            parts.append(offsite_summary(self._running[0]))
+            parts.append(offsite_summary(self.supervisor.host))
         facts = {"volumes": "; ".join(filter(None, parts))}
         if uncopied := [claim for claim, finding in self._problems() if finding.code == "volume-no-copy"]:
             names = ", ".join(uncopied[:3]) + (f" and {len(uncopied) - 3} more" if len(uncopied) > 3 else "")
@@ -120,9 +119,9 @@ class VolumesJob(Job):
         return facts
 
     def activities(self) -> Sequence[Activity]:
-        if self._running is None:
+        if self.supervisor is None:
             return ()
-        host = self._running[0]
+        host = self.supervisor.host
         orders = host.values(f"{NAME}/") if host.operator is None else host.signed_values(f"{NAME}/")
         if not (host.cluster_entries(RESTORES) or any("/move/" in key for key in orders)):
             return ()
@@ -148,11 +147,11 @@ class VolumesJob(Job):
         )
 
     def _offsite_metrics(self) -> Sequence[Metric]:
-        if not (self._running and self._running[0].cluster_entries(OFFSITE)):
+        if not (self.supervisor and self.supervisor.host.cluster_entries(OFFSITE)):
             return ()
         from kairos_volumes.offsite.report import offsite_metrics  # noqa: PLC0415 - most agents never need it
 
-        return offsite_metrics(self._running[0])
+        return offsite_metrics(self.supervisor.host)
 
     def remove(self) -> Sequence[str]:
         return self.remove_with_state(DEFAULT_STATE)
@@ -163,7 +162,7 @@ class VolumesJob(Job):
         return list(remove_leftovers(state_directory / NAME))
 
     def _health(self) -> Mapping[str, Any]:
-        return of_master(self._running[0], HEALTH)[1] if self._running else {}
+        return of_master(self.supervisor.host, HEALTH)[1] if self.supervisor else {}
 
     def _count(self, name: str) -> int:
         value = self._health().get(name)
@@ -172,10 +171,12 @@ class VolumesJob(Job):
     def _problems(self) -> list[tuple[str, Finding]]:
         """Return each problem with its claim, which is empty for a problem with Kubernetes' objects."""
         problems = list(self._problems_of_master())
-        if self._running and any("short" in entry for entry in self._running[0].cluster_entries(HOLDERS).values()):
+        if self.supervisor and any(
+            "short" in entry for entry in self.supervisor.host.cluster_entries(HOLDERS).values()
+        ):
             from kairos_volumes.holding.shortages import shortages  # noqa: PLC0415 - most agents never need it
 
-            found = shortages(self._running[0], {claim for claim, _ in problems})
+            found = shortages(self.supervisor.host, {claim for claim, _ in problems})
             problems += [(each.subject, each) for each in found]
         return problems
 

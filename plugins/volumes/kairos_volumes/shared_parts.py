@@ -9,7 +9,8 @@ from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Protocol
 
-from kairos_core import Finding, JobHost, PeerId, Stream
+from kairos_core import Finding, PeerId, Stream
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_sdk.errors import OperationError
 from kairos_sdk.peers.messages import Message
 from kairos_sdk.retention import RetentionSettings
@@ -52,10 +53,13 @@ class _Transfers(Protocol):
 class SharedParts(ABC):
     """The state that the parts on one machine share. `stores` are the file stores from which peers may fetch."""
 
-    def __init__(self, host: JobHost, settings: VolumeSettings, retention: RetentionSettings) -> None:
-        self.host = host
+    def __init__(
+        self, supervisor: Supervisor, settings: VolumeSettings, retention: RetentionSettings | None = None
+    ) -> None:
+        self.supervisor = supervisor
+        self.host = host = supervisor.host
         self.settings = settings
-        self.retention = retention
+        self.retention = retention or RetentionSettings()
         self.me = host.identity.peer_id
         self.directory = host.state_directory / NAME
         self.stores: list[Blobs] = []
@@ -78,7 +82,7 @@ class SharedParts(ABC):
         """The part that finds backups on other machines."""
 
     @abstractmethod
-    def start(self, name: PartName) -> object:
+    def start(self, name: PartName) -> None:
         """Run a part in the background from now on. To call a part, use its property, which has a type."""
 
     @abstractmethod

@@ -17,6 +17,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import VOLUMES
 
 from kairos_core import ClusterInfo, KairosError, Member, TransportError
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_core.model import Role
 from kairos_sdk.blobs import store
 from kairos_sdk.blobs.store import Blob
@@ -48,7 +49,9 @@ class Machine(FakeJobHost):
         self.restart()
 
     def restart(self):
-        self.parts = Parts(self, SimpleNamespace(create_task=lambda work: work.close()), self.settings)
+        self.parts = Parts(
+            Supervisor("volumes", self, SimpleNamespace(create_task=lambda work: work.close())), self.settings
+        )
         self.parts.supply = SimpleNamespace(copy_from=lambda peer: asyncio.sleep(0))
         self.parts.master = self.site
         self.spool = self.parts.open_store(self.state_directory / "spool").store

@@ -14,6 +14,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.volume import Volume
 
 from kairos_core import ClusterInfo, Member, ProtocolError
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_sdk.errors import OperationError
 from kairos_testing.jobs import FakeJobHost
 from plugins.volumes.tests.records import identity
@@ -105,7 +106,9 @@ async def master(tmp_path, monkeypatch):
     volume = Volume(claim="shop/db", uid="uid", name="pv", node="node-1", machines=str(host.identity.peer_id))
     tasks = []
     group = SimpleNamespace(create_task=lambda work: tasks.append(asyncio.create_task(work)))
-    it = SimpleNamespace(parts=Parts(host, group, VolumeSettings()), volume=volume, codes=asyncio.Queue(), runs=0)
+    it = SimpleNamespace(
+        parts=Parts(Supervisor("volumes", host, group), VolumeSettings()), volume=volume, codes=asyncio.Queue(), runs=0
+    )
 
     async def on_volumes(_, request):
         return {"volumes": [asdict(volume)] if request["claim"] == volume.claim else []}

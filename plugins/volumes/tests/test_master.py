@@ -19,6 +19,7 @@ from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.topics import HEALTH, REPORTS, VOLUMES, of_master, report_key
 
 from kairos_core import ApiServerUnavailableError, ClusterInfo, EngineError, Member, PeerId, Role
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_core.kubernetes.connections import keep_connections
 from kairos_sdk.kubernetes import applications, cache
 from kairos_sdk.kubernetes.client import KubernetesClient
@@ -43,7 +44,7 @@ class World:
         self.host.operator = PeerId(b"o" * 32)
         self.tasks = []
         group = SimpleNamespace(create_task=lambda work: self.tasks.append(asyncio.create_task(work)))
-        self.parts = Parts(self.host, group, VolumeSettings())
+        self.parts = Parts(Supervisor("volumes", self.host, group), VolumeSettings())
 
     async def record_nodes(self):
         data = {}

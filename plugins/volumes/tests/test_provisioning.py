@@ -24,6 +24,7 @@ from kairos_volumes.restore.directories import Replacement
 from kairos_volumes.settings import VolumeSettings
 
 from kairos_core import ClusterInfo, EngineError, Member, PeerId
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_core.kubernetes.objects import kind_of, path_of
 from kairos_sdk.errors import OperationError
 from kairos_sdk.kubernetes.cache import cache_of
@@ -110,7 +111,7 @@ async def cluster(tmp_path, monkeypatch):
     host.cluster = ClusterInfo(id="c", generation=1, masters=frozenset({host.me.peer}))
     host.engine, host.others = SimpleNamespace(needs_storage_class=True), [OTHER]
     group = SimpleNamespace(create_task=lambda work: tasks.append(asyncio.create_task(work)))
-    cluster = Cluster(Parts(host, group, VolumeSettings()), root)
+    cluster = Cluster(Parts(Supervisor("volumes", host, group), VolumeSettings()), root)
     for module in (directories, provisioner):
         monkeypatch.setattr(module, "ROOT", root)
     monkeypatch.setattr(Master, "connect", lambda _: cluster.api)

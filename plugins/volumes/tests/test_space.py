@@ -9,6 +9,7 @@ from kairos_volumes.parts import Parts
 from kairos_volumes.settings import VolumeSettings
 from kairos_volumes.volume import Volume
 
+from kairos_core.interfaces.supervision import Supervisor
 from kairos_testing.jobs import FakeJobHost
 
 
@@ -20,7 +21,7 @@ async def test_a_full_disk_with_only_volumes_is_reported_until_they_are_gone(tmp
 
     monkeypatch.setattr(space, "INTERVAL", 0.01)
     monkeypatch.setattr(os, "statvfs", lambda _: os.statvfs_result((4096, 4096, 1000, 1, 1, 0, 0, 0, 0, 255)))
-    parts = Parts(FakeJobHost(tmp_path), None, VolumeSettings())
+    parts = Parts(Supervisor("volumes", FakeJobHost(tmp_path), None), VolumeSettings())
     # The node itself checks the disk of the first volume. /proc stands for another disk.
     paths = (tmp_path, Path("/proc/sys"), Path("/proc/self"), tmp_path / "missing")
     volumes = {path.name: Volume(claim="a/b", uid=path.name, name="b", path=str(path)) for path in paths}

@@ -72,7 +72,9 @@ class Observer:
     async def run(self, changed: Callable[[], None]) -> None:
         """Observe this machine until cancelled. Call `changed` after each observation."""
         if self._host.engine is not None:
-            await asyncio.gather(self._watch_master(changed), self._watch_settings(changed))
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._watch_master(changed))
+                tasks.create_task(self._watch_settings(changed))
 
     async def _watch_master(self, changed: Callable[[], None]) -> None:
         """Observe a master each time it has become ready with settings that it keeps."""

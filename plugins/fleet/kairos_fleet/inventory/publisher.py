@@ -12,7 +12,7 @@ import random
 import re
 import shutil
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -60,6 +60,7 @@ class Inventory:
     """The versions and resources (inventory) of the cluster's machines. Only agents with this plugin report any."""
 
     def __init__(self, host: JobHost, *, holds_backups: bool, accepts: tuple[str, ...] = ()) -> None:
+        self.is_upgrading: Callable[[], bool] = lambda: False
         self._accepts = accepts
         self._added: dict[str, Any] = {}
         self._host = host
@@ -72,13 +73,10 @@ class Inventory:
         """Publish the inventory, and again whenever Kubernetes becomes ready, since it may have been upgraded."""
         if self._host.engine is None:  # such as a bridge
             return
-        works = (watch_reboot_required(self.add), self._follow_kubernetes(), self._follow_etcd())
-        tasks = [asyncio.create_task(work) for work in works]
-        try:
-            await asyncio.gather(*tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(watch_reboot_required(self.add))
+            tasks.create_task(self._follow_kubernetes())
+            tasks.create_task(self._follow_etcd())
 
     async def _follow_kubernetes(self) -> None:
         with suppress(TimeoutError):
@@ -151,13 +149,13 @@ class Inventory:
         lines = {"versions": summarize(machines), "reboot": summarize_reboots(machines)} if machines else {}
         return {label: line for label, line in lines.items() if line}
 
-    def examine(self, *, is_upgrading: bool = False) -> Sequence[Finding]:
+    def examine(self) -> Sequence[Finding]:
         """Return a finding for an unsupported version, and for each version skew unless a rollout is removing it."""
         cluster = self._host.cluster
         if cluster is None:
             return ()
         machines = self.machines()
-        skew = () if is_upgrading else examine_skew(machines, cluster.masters)
+        skew = () if self.is_upgrading() else examine_skew(machines, cluster.masters)
         return *examine_age(machines, cluster.masters), *skew
 
     def _is_ready(self) -> bool:

@@ -89,7 +89,9 @@ class Expectation:
     async def run(self) -> None:
         """Follow the applied settings and the writers until cancelled."""
         if self._host.engine is not None:
-            await asyncio.gather(self._follow_settings(), self._follow_silence())
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self._follow_settings())
+                tasks.create_task(self._follow_silence())
 
     async def _follow_settings(self) -> None:
         while True:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from kairos_core import EngineState, Finding, JobHost, KairosError, PeerId, Severity
+from kairos_core import EngineState, Finding, JobHost, KairosError, Metric, PeerId, Severity
 from kairos_core.cluster.machine_names import safe_name
 from kairos_core.host.damaged_files import read_json
 from kairos_core.interfaces.job import Activity
@@ -114,17 +114,19 @@ class Rollouts:
         """Carry out the operator's rollout orders until cancelled."""
         if self._host.engine is None:  # such as a bridge
             return
-        watchers = [asyncio.create_task(each) for each in (self._watch_changes(), self._watch_cordons())]
         try:
-            while True:
-                await self._wake.wait()
-                self._wake.clear()
-                if self._host.cluster is not None and not self._is_idle():
-                    await self._reconcile()
-                else:
-                    self._note_engine(self._host.engine_state)
+            async with asyncio.TaskGroup() as watchers:
+                watchers.create_task(self._watch_changes())
+                watchers.create_task(self._watch_cordons())
+                while True:
+                    await self._wake.wait()
+                    self._wake.clear()
+                    if self._host.cluster is not None and not self._is_idle():
+                        await self._reconcile()
+                    else:
+                        self._note_engine(self._host.engine_state)
         finally:
-            tasks = [*watchers, *self._tasks.values()]
+            tasks = list(self._tasks.values())
             self._tasks.clear()
             for task in tasks:
                 task.cancel()
@@ -185,6 +187,12 @@ class Rollouts:
     def activities(self) -> Sequence[Activity]:
         """Return the rollouts that have not ended."""
         return list(rollout_activities(self.view())) if self.orders() else ()
+
+    def metrics(self) -> Sequence[Metric]:
+        """Return the gauge for halted rollouts, if there has been a rollout."""
+        statuses = [each.status for each in self.summaries()]
+        description = "Rollouts that have halted because of a failure"
+        return [Metric("rollouts_halted", description, statuses.count(Status.HALTED))] if statuses else []
 
     def facts(self) -> Mapping[str, str]:
         """Return the fact about a rollout in progress, for scripts and commands that do not read activities."""

@@ -65,17 +65,27 @@ class Holder:
 
     async def run(self) -> None:
         await self._shelf.load()
+        # A file that cannot be deleted must not stop the repair and the verification.
+        keep_running = self._parts.supervisor.keep_running
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._room.reuse_streams())
-                tasks.create_task(self.repair.run())
-                tasks.create_task(self._follow_orders())
-                while True:
-                    await self.expire()
-                    await asyncio.sleep(UPKEEP)
-                    await self.verify(int(time.time() // UPKEEP) % ROUNDS)
+                tasks.create_task(keep_running("repair", self.repair.run))
+                tasks.create_task(keep_running("forget", self._follow_orders))
+                tasks.create_task(keep_running("expiry", self._expire_regularly))
+                tasks.create_task(keep_running("verification", self._verify_regularly))
         finally:
             await self._copying.close()
+
+    async def _expire_regularly(self) -> None:
+        while True:
+            await self.expire()
+            await asyncio.sleep(UPKEEP)
+
+    async def _verify_regularly(self) -> None:
+        while True:
+            await asyncio.sleep(UPKEEP)
+            await self.verify(int(time.time() // UPKEEP) % ROUNDS)
 
     async def _follow_orders(self) -> None:
         seen: object = {}
