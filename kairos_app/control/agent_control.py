@@ -409,7 +409,8 @@ class AgentControl(Control):
             if self._driver.get(PEERS, row["peer"]) is None:  # a present member may belong to another cluster
                 names[PeerId.parse(row["peer"])] = row["name"]
         known = {peer: NodeEntry(peer, name, node=name and kubernetes_name(name)) for peer, name in names.items()}
-        known |= {peer: replace(each, name=names.get(peer) or each.name) for peer, each in view.away.items()}
+        away = {**view.lost_masters, **view.away}
+        known |= {peer: replace(each, name=names.get(peer) or each.name) for peer, each in away.items()}
         known |= leave_requests.requested(view, decision)
         others = self.machines_of_other_clusters()
         return {peer: machine for peer, machine in known.items() if peer not in view.nodes and peer not in others}

@@ -50,7 +50,8 @@ class MachineTable:
         """Return the status of one machine, even if it has no `peers` entry in the ledger yet."""
         view = self._view
         path = self._paths.get(peer, PeerPath())
-        node = view.nodes.get(peer) or replace(view.away.get(peer, NodeEntry(peer)), name=self._expired.get(peer, ""))
+        last = view.away.get(peer) or view.lost_masters.get(peer) or NodeEntry(peer)
+        node = view.nodes.get(peer) or replace(last, name=self._expired.get(peer, ""))
         member = self._members.get(peer)
         vote = view.registers.get(peer)
         report = self._reconciler.report if peer == view.me else view.reports.get(peer, Report())
@@ -82,7 +83,7 @@ class MachineTable:
     def _role(self, node: NodeEntry, report: Report) -> Role | None:
         if report.role in set(Role) and not self._was_master_of_another_cluster(node.peer, Role(report.role)):
             return Role(report.role)
-        if self._decision is not None and node.kind == "node":
+        if self._decision is not None and node.kind == "node" and node.peer not in self._view.lost_masters:
             return roles.role_of(self._view, self._decision, node.peer)
         return None
 

@@ -434,7 +434,7 @@ class NodeReport:
         view = it.view
         # Nobody may have a description of a lost master. A laptop that reaches no node at all cannot judge it.
         names = dict.fromkeys(it.masters, "") if it.lacks_master and it.nodes & view.alive else {}
-        names.update({peer: machine.name for peer, machine in view.away.items()})
+        names.update({peer: machine.name for peer, machine in (*view.away.items(), *view.lost_masters.items())})
         accounted_for = (view.nodes, view.alive, view.removed, view.revoked, view.leave_requests)
         peers = [peer for peer in names if not any(peer in each for each in accounted_for)]
         if peers and self._node.enrollment:  # a machine's own name may differ from that of its Node

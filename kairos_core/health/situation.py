@@ -101,12 +101,13 @@ class Situation:
 
     @property
     def removed(self) -> frozenset[PeerId]:
-        """The offline machines that the cluster no longer expects. Their ledger entries stay for a day."""
+        """The offline machines that the cluster no longer expects. Workers among them are listed for a day."""
         view = self.view
         decision = self.decision
         replaced = roles.assigned(view, decision).replaced if decision else frozenset()
         # A replaced master may have returned as a worker since.
         gone = {peer for peer in replaced if view.reports.get(peer, Report()).role != Role.WORKER}
+        gone |= view.lost_masters.keys()
         # After a restore on a namesake, the new master has the lost one's Node.
         taken = {view.nodes[peer].node for peer in self.masters & view.alive & view.nodes.keys()} - {""}
         gone |= {peer for peer, node in view.nodes.items() if node.serves and node.node in taken} - self.masters

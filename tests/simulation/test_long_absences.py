@@ -143,3 +143,25 @@ async def restore_on_a_namesake(lab):
 @pytest.mark.thorough
 def test_the_only_master_is_known_by_name_after_a_month_without_power_and_its_namesake_gets_its_node():
     run(restore_on_a_namesake)
+
+
+async def restore_without_the_master(lab, days_before, days_after):
+    house = await House.form(lab, masters=1, workers=1)
+    [lost] = await house.online("master")
+    await lost.destroy()
+    await house.pass_days(days_before)
+    advice = f"kairos node remove {lost.name}"
+    assert advice in await house.kairos("restore --yes")
+    await house.pass_days(days_after, has_power=False)
+    assert re.search(rf"\n{lost.name} .* removed", await house.kairos("status"))
+    assert advice in await house.kairos("doctor")
+
+    await house.kairos(f"node remove {lost.name} --yes")
+    await house.pass_days(2)
+    assert lost.name not in await house.kairos("status")
+    assert advice not in await house.kairos("doctor")
+
+
+@pytest.mark.parametrize("days", [(3, 2), pytest.param((0.1, 3), marks=pytest.mark.thorough)], ids=str)
+def test_a_master_that_a_restore_has_replaced_is_listed_until_it_is_removed(days):
+    run(restore_without_the_master, *days)

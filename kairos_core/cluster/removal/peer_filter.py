@@ -70,6 +70,7 @@ class PeerFilter:
             nodes=self._rows(view.nodes),
             removed={peer: view.nodes[peer] for peer in self._by_reason.get(REMOVED, ()) if peer in view.nodes},
             away=self._rows(view.away),
+            lost_masters=self._rows(view.lost_masters),
             reports=self._rows(view.reports),
             prepares=self._rows(view.prepares),
             registers=self._rows(view.registers),

@@ -133,7 +133,20 @@ class MasterDuties:
                     self._error = str(error)
                     self._retry_at = time.monotonic() + min(RETRY * self._failures, LAST_RETRY)
                     self._announce()
+            await self._pause()
+
+    async def _pause(self) -> None:
+        """Wait for the next check. It comes as soon as Kubernetes is ready, from when FIRST_DELAY counts."""
+        if self._is_ready():
             await asyncio.sleep(LOOK)
+            return
+        with suppress(TimeoutError):
+            async with asyncio.timeout(LOOK):
+                await self._host.wait_until(self._is_ready)
+
+    def _is_ready(self) -> bool:
+        cluster = self._host.cluster
+        return self._host.engine_state is EngineState.READY and cluster is not None and cluster.has_data
 
     async def _watch_token(self) -> None:
         """Notice a rotation of the token. An external database then refuses the token in all earlier backups."""
@@ -305,7 +318,7 @@ class MasterDuties:
         now = time.monotonic()
         seen = self._holdings.announcements
         seen.update()
-        if self._host.engine_state is not EngineState.READY or seen.cluster is None or not seen.cluster.has_data:
+        if seen.cluster is None or not self._is_ready():
             self._ready_since = None
             return False
         self._ready_since = now if self._ready_since is None else self._ready_since
