@@ -34,6 +34,7 @@ from kairos_fleet.offsite.backup_status import BackupStatus
 from kairos_fleet.offsite.expectation import TOPIC as OFFSITE_TOPIC
 from kairos_fleet.offsite.expectation import Expectation
 from kairos_fleet.reachability import answer_ping
+from kairos_fleet.restore.drill import Drill
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
 from kairos_fleet.rollout.kinds import Actions
@@ -130,6 +131,7 @@ class Fleet:
             "drain-losses": lambda _, request: self.drain_losses.answer(request),
             **self.backups.handlers,
         }
+        self.drill = Drill(host)
         self._operations: dict[str, asyncio.Task[Any]] = {}
 
     @cached_property
@@ -169,6 +171,7 @@ class Fleet:
         supervisor.add("worker-restart", self.worker_restart)
         supervisor.add("kept-release", self.kept_release)
         supervisor.add("expected-copies", self._expectation)
+        supervisor.add("drill", self.drill)
         supervisor.start("mirror", partial(keep_mirror, self.backups))
         supervisor.start("offsite", self._keep_offsite_copy)
         supervisor.start("restored-pods", self._follow_restores)

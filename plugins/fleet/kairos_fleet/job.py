@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kairos_core import EngineState, Finding, JobHost, NodePlan, PeerService, Role, Severity, Stream
@@ -15,6 +16,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.retention import RetentionSettings
 lazy from kairos_fleet.fleet import Fleet
+lazy from kairos_fleet.restore.drill import end_drill
 
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control
@@ -36,6 +38,7 @@ class FleetJob(JobWithParts):
     """Publishes this machine's inventory, takes backups on a master, and keeps copies of other masters' backups."""
 
     name = NAME
+    protects_kubernetes = True  # a drill stays isolated
 
     def __init__(
         self,
@@ -85,6 +88,7 @@ class FleetJob(JobWithParts):
         if (await self._started()).cluster is not None:
             from kairos_fleet.first_start import before_kubernetes  # noqa: PLC0415 - keeps the agent's start fast
 
+            await self.open().drill.before_kubernetes()
             await before_kubernetes(self.open(), plan)
             await self.open().backup_first.note(plan)
 
@@ -128,6 +132,9 @@ class FleetJob(JobWithParts):
         self.start_due_parts()
         machines = self._fleet.inventory.machines() if self._fleet else {}
         return {peer: each.details for peer, each in machines.items()}
+
+    def remove_with_state(self, state_directory: Path) -> Sequence[str]:
+        return end_drill(state_directory)
 
     def _lacks_backups(self) -> bool:
         """Return True if Kubernetes runs outside an elected cluster, where no master takes backups."""

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import importlib.metadata
 import pkgutil
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
 from importlib.metadata import EntryPoint, EntryPoints
 
+from kairos_sdk.firewall import isolation
 from kairos_testing.virtual.system.clocks import hash_in_order
 from kairos_testing.virtual.system.kernel import replace
 
@@ -36,7 +39,14 @@ def install() -> list[str]:
     kept = [each for group in groups for each in installed.select(group=group) if not each.module.startswith(LEFT_OUT)]
     own = [EntryPoint(f"virtual_{name}", f"{__package__}.{name}", "kairos.plugins") for name in _OWN]
     replace(importlib.metadata, entry_points=EntryPoints([*kept, *own]).select)
+    replace(isolation, keep_isolated=_isolate_no_pods)
     return sorted({*_ALWAYS, *(each.module.partition(".")[0] for each in kept)})
+
+
+async def _isolate_no_pods(host: object, marker: object, on_loaded: Callable[[], None]) -> None:
+    """A simulated machine has neither nftables nor pods."""
+    on_loaded()
+    await asyncio.Future()
 
 
 def import_all(packages: list[str]) -> None:
