@@ -94,7 +94,7 @@ def deactivate(context: click.Context, prefix: Path | None) -> None:
             return
         for service in reversed(services()):
             if service.runs(versions.program):
-                context.invoke(uninstall, relay=service.program != "agent", removes_command=True)
+                context.invoke(uninstall, relay=service.program != "agent", yes=True, removes_command=True)
         versions.unlink()
         versions.prune()
         click.echo(f"removed the symbolic links to {tree}")

@@ -50,6 +50,11 @@ DELETES_ADOPTED = """\
 Warning: this deletes the k3s cluster that was here before Kairos from this machine, with its data and keys.
 To remove only Kairos, and keep that cluster, run instead: kairos deploy --hand-back HOST..."""
 
+BREAKS_KUBERNETES = """\
+{subject} fails at its next start, as after a reboot, until you install the agent again.
+To delete Kubernetes and its data too, run instead: kairos uninstall --purge
+To keep a plain k3s, first set p2p.vpn.create to false on all machines. Then run: kairos deploy --hand-back HOST..."""
+
 HERE = Path("/")
 
 
@@ -75,8 +80,8 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
     """Remove the agent's service from this machine.
 
     Kubernetes with its firewall rules, the identity and the ledger are kept, so a reinstalled agent is the same node.
-    Until then, a Kubernetes that uses the VPN cannot start again. --purge deletes them too, but never a Kubernetes that
-    Kairos has neither set up nor adopted. Running the command again changes nothing.
+    Until then, a Kubernetes that uses the VPN cannot start again, so the command asks first. --purge deletes them too,
+    but never a Kubernetes that Kairos has neither set up nor adopted. Running the command again changes nothing.
     """
     check_selected_cluster(is_disruptive=root == HERE and not relay)
     if purge and root != HERE:
@@ -105,6 +110,8 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
         confirm("Remove it?", yes=yes)
         if not yes:
             check_purge_again(plan)
+    elif agent and root == HERE and _warn_of_lost_vpn(agent):
+        confirm("Remove the agent anyway?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
     if purge:
         done += relays.uninstall(purge=True) if relays else []
@@ -131,6 +138,16 @@ def _announce_purge(agent: AgentService | None, state: Path, *, asks: bool) -> N
         click.echo(DELETES_ADOPTED, err=True)
 
 
+def _warn_of_lost_vpn(agent: AgentService) -> bool:
+    """Print a warning, and return True, if this machine's Kubernetes may not start again without the agent."""
+    config, plugins = configuration(agent.configs)
+    if not _kubernetes_service(config, plugins) or (uses_vpn := _uses_vpn(config, plugins)) is False:
+        return False
+    subject = "Kubernetes uses Kairos' VPN, so it" if uses_vpn else "if Kubernetes uses Kairos' VPN, it"
+    click.echo(f"Warning: {BREAKS_KUBERNETES.format(subject=subject)}", err=True)
+    return True
+
+
 def _report_what_stays(agent: AgentService | None, *, removes_command: bool) -> None:
     """Print what becomes of Kubernetes without the agent."""
     config, plugins = configuration(agent.configs if agent else ())
@@ -140,15 +157,8 @@ def _report_what_stays(agent: AgentService | None, *, removes_command: bool) -> 
         return
     stop = _stop_without_kairos(service) if removes_command else "kairos engine stop"
     click.echo(f"Kubernetes and the agent's state were not removed. To stop Kubernetes: {stop}")
-    uses_vpn = _uses_vpn(config, plugins)
-    if uses_vpn is not False:
-        subject = "Kubernetes uses Kairos' VPN, so it" if uses_vpn else "if Kubernetes uses Kairos' VPN, it"
-        click.echo(
-            f"Warning: {subject} fails at its next start, as after a reboot, until you install the agent again.",
-            err=True,
-        )
     unit = Unit(service)
-    if not uses_vpn and os.path.exists(unit.drop_in):
+    if not _uses_vpn(config, plugins) and os.path.exists(unit.drop_in):
         is_k3s = service in K3S.services
         installer = "k3s' installer" if is_k3s else "an installer"
         click.echo(f"Kairos' unit {unit.file} stays. So does {unit.drop_in}, which overrides what {installer} writes.")

@@ -400,7 +400,7 @@ take_over_k3s() {
 # Also at the next boot, and with the kernel's rules that the agent has added.
 stop_agent() {
     take_turn
-    installed_kairos uninstall >/dev/null
+    installed_kairos uninstall --yes >/dev/null
 }
 
 # erase_kairos: after a hand-back. The program goes last, so that an interrupted call can be repeated.
@@ -469,7 +469,7 @@ install_staged() {
 
 undo() {
     if $had_kairos; then
-        "$ROOT/current/bin/kairos" uninstall
+        "$ROOT/current/bin/kairos" uninstall --yes
     else
         "$ROOT/current/bin/kairos" self deactivate
         build=$(cat "$STAGE/kairos/BUILD") && delete_trees "${ROOT:?}/${build:?}" "$ROOT/k3s"

@@ -36,6 +36,5 @@ async def test_only_the_ports_of_an_own_kubernetes_are_closed_and_uninstall_warn
         await until([agent], lambda seen: seen[0]["me"]["engine"] == "ready", 90, "a cluster")
         await eventually(has_tables, 30)
         await agent.stop()
-        removed = await machine.run("kairos", "uninstall", timeout=90)
-        assert "uses Kairos' VPN, so it fails at its next start" in removed.stderr
+        removed = await machine.run("kairos", "uninstall", "--yes", timeout=90)
         assert "hand-back" not in removed.stdout

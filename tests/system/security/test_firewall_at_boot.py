@@ -82,7 +82,9 @@ async def test_the_ports_are_closed_before_kubernetes_starts_and_nothing_stays_b
 
     await run_agent(node, with_firewall)
     assert "kairos-firewall.service" in await leftovers(node)
-    await sh(node, "kairos uninstall")
+    refused = await node.run("kairos", "uninstall", check=False)
+    assert (refused.code, "uses Kairos' VPN, so it fails at its next start" in refused.stderr) == (1, True)
+    await sh(node, "test -e /etc/systemd/system/kairos.service; kairos uninstall --yes")
     assert {"kairos_firewall", "kairos_apps"} <= set((await tables_when_k3s_starts(node)).split())
     await sh(node, "kairos uninstall --purge --yes")
     assert await leftovers(node) == ""
