@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,7 @@ import click
 
 from kairos_app.api.client import ApiClient, NotFoundError
 from kairos_app.api.client_errors import AgentError, LeftError
-from kairos_app.api.clusters import ClusterNotice
+from kairos_app.api.clusters import ClusterNotice, known_clusters
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, checked_network, json_option, network_option
 from kairos_app.cli.output import make_stdout_private, print_json
@@ -26,6 +27,8 @@ from kairos_sdk.engine.distributions import K3S
 from kairos_sdk.system.directories import home_directory
 from kairos_sdk.system.variables import is_content
 lazy from kairos_app.cli.kubectl.sudo_user import SudoUser
+lazy from kairos_app.kubeconfig.merge import contexts_of, merge_kubeconfig, require_free_name
+lazy from kairos_core.host.files import read_text_file, write_whole
 
 __all__ = ["fetch_kubeconfig"]
 
@@ -67,6 +70,7 @@ _EXAMPLES = examples(
 )
 @click.option("--context", metavar="NAME", help="With --merge: the name for the context, cluster and user.")
 @click.option("--replace", is_flag=True, help="With --merge: replace another cluster's entries of that name.")
+@click.option("--switch-if-first", is_flag=True, hidden=True)  # for `kairos deploy`
 @timeout_option(
     None, "How long to wait for the agent and a ready master.  [default: only for other sites]", parameter="wait"
 )
@@ -93,6 +97,7 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
     direct: bool = False,
     wait: float | None = None,
     as_json: bool = False,
+    switch_if_first: bool = False,
     **user_options: Any,
 ) -> None:
     """Print the kubeconfig of the cluster."""
@@ -120,7 +125,9 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
             kubeconfig = with_users_exec_entry(kubeconfig, client.status(), user)
         elif is_local:
             kubeconfig = with_exec_entry(kubeconfig, client.status())
-        _merge(file or default_file(), kubeconfig, context, replace=replace, as_json=as_json)
+        switch = not switch_if_first or _is_first_cluster(context)
+        write = partial(merge_into, file or default_file(), kubeconfig, context, replace=replace, switch=switch)
+        _merge(write, context, switch=switch, as_json=as_json)
         return
     make_stdout_private()
     if as_json:
@@ -131,20 +138,33 @@ def get_kubeconfig(  # noqa: PLR0913, PLR0917 - one parameter for each option
         click.echo(kubeconfig, nl=False)
 
 
-def _merge(file: Path, kubeconfig: str, context: str, *, replace: bool, as_json: bool) -> None:
+def _is_first_cluster(context: str) -> bool:
+    """Return True if kubectl uses this context or none, or if it is new and belongs to the user's only cluster."""
+    current = ""
+    names: list[str] = []
+    for file in _named_files() or [default_file()]:
+        with suppress(ConfigError):
+            its_current, its_names = contexts_of(read_text_file(file.expanduser(), _MAX_FILE))
+            current = current or its_current
+            names += its_names
+    return current in ("", context) or (context not in names and len(known_clusters()) <= 1)
+
+
+def _merge(write: Callable[[], Path], context: str, *, switch: bool, as_json: bool) -> None:
     """Merge the kubeconfig, and say where. With `as_json`, also print the result or the error for programs."""
     try:
-        target = merge_into(file, kubeconfig, context, replace=replace)
+        target = write()
     except ConfigError as error:
         if as_json:
             print_json({"error": {"code": error_code(error), "message": str(error)}})
         raise
-    click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
+    if switch:
+        click.echo(f"the kubeconfig was merged into {target}; kubectl uses the context {context!r} now", err=True)
     if not _named_files() and _is_kubectl_of_k3s():
         advice = f"export KUBECONFIG={shlex.quote(str(target))}"
         click.echo(f"This machine's kubectl is k3s, which reads that file only after: {advice}", err=True)
     if as_json:
-        print_json({"file": str(target), "context": context})
+        print_json({"file": str(target), "context": context, **({} if switch else {"is_current": False})})
 
 
 def _is_kubectl_of_k3s() -> bool:
@@ -266,13 +286,11 @@ def kubectl_follows_masters(name: str) -> bool:
         return False
 
 
-def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False) -> Path:
+def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False, switch: bool = True) -> Path:
     """Merge a kubeconfig into a file atomically. Return the path that was written, with symlinks resolved.
 
     The previous content is kept beside it. Raises ConfigError when the file cannot be read, written or merged into.
     """
-    from kairos_app.kubeconfig.merge import merge_kubeconfig, require_free_name
-    from kairos_core.host.files import read_text_file, write_whole
 
     def read(path: Path) -> str:
         try:
@@ -293,7 +311,7 @@ def merge_into(file: Path, kubeconfig: str, name: str, *, replace: bool = False)
         with _locked(target):
             existing = read(target)
             status = target.stat() if is_present(target) else None
-            merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace)
+            merged = merge_kubeconfig(existing, kubeconfig, name, replace=replace, switch=switch)
             if existing and merged != existing:
                 previous = target.with_name(f".{target.name}.before-kairos")
                 write_whole(previous, target.read_bytes(), owner=status)

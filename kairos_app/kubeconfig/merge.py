@@ -50,8 +50,8 @@ class _Dumper(_Resolver, yaml.BaseDumper):
     __init__ = yaml.BaseDumper.__init__
 
 
-def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False) -> str:
-    """Add a cluster's kubeconfig (`ours`) to an existing kubeconfig, as the current context.
+def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = False, switch: bool = True) -> str:
+    """Add a cluster's kubeconfig (`ours`) to an existing kubeconfig. With `switch`, it becomes the current context.
 
     The new entries are called `name`. Entries of that name are replaced if they belong to the same certificate
     authority, as after an address change or a certificate renewal, and otherwise only with `replace`. The result is
@@ -74,7 +74,8 @@ def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = Fal
                 new[section][0][body].setdefault("namespace", namespace)
             kept = [each for each in records if _text(each, "name") != name]
             _set(root, section, SequenceNode(_LIST, [*kept[:at], *map(_node, new[section]), *kept[at:]]))
-        _set(root, "current-context", _node(name))
+        if switch:
+            _set(root, "current-context", _node(name))
         if _content(root) == before:
             return existing
         merged: str = yaml.serialize(root, Dumper=_Dumper, width=1 << 30)
@@ -88,6 +89,15 @@ def merge_kubeconfig(existing: str, ours: str, name: str, *, replace: bool = Fal
             f"the file to merge into is not a kubeconfig: {reason}. Fix it; it was not changed."
         ) from None
     return merged
+
+
+def contexts_of(text: str) -> tuple[str, list[str]]:
+    """Return the current context of a kubeconfig, or "", and the names of all. An invalid file has none."""
+    try:
+        root = _read(text)
+        return _text(root, "current-context"), [_text(each, "name") for each in _records(root, "contexts")]
+    except NotAKubeconfig:
+        return "", []
 
 
 def require_free_name(other: str, ours: str, name: str) -> None:

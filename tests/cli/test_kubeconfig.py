@@ -256,14 +256,17 @@ def test_deploy_merges_under_another_name_if_necessary_and_gives_up_on_an_invali
     async def status() -> dict[str, str]:
         return {"network_id": "kairos"}
 
-    def merge() -> str:
+    def merge():
         bridge = SimpleNamespace(api=agent.unix, status=status)
         return asyncio.run(kubectl_access._retry(lambda: kubectl_access._merge(bridge, "kairos-0123456789ab")))
 
     file = tmp_path / "config"
     monkeypatch.setenv("KUBECONFIG", str(file))
     file.write_text("clusters: [{name: kairos, cluster: {server: 'https://other.example'}}]")
-    assert merge() == f"merged into {file}; kubectl uses the context 'kairos-0123456789ab' now"
+    assert merge() == {"file": str(file), "context": "kairos-0123456789ab"}
+    file.write_text(file.read_text().replace("current-context: kairos-0123456789ab", "current-context: work"))
+    assert merge()["is_current"] is False  # as when a machine is added
+    assert "current-context: work" in file.read_text()
     file.write_text("my notes")
     with pytest.raises(kubectl_access._UnusableFileError, match="is not a kubeconfig"):
         merge()

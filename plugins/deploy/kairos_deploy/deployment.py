@@ -198,9 +198,9 @@ class Deployment:
             click.echo(f"The cluster has an external database, so Kubernetes starts only with: {restore}")
             return
         await self._offer_growth(config, bridge)
-        await set_up_kubectl(bridge, cluster_id, self._options.bridge)  # first, because the advice needs kubectl
+        context = await set_up_kubectl(bridge, cluster_id, self._options.bridge)  # the advice needs kubectl
         await Observation(self._machines, bridge, has_cluster=has_cluster).wait(self._options.timeout)
-        await check_kubectl(bridge, self._options.bridge)
+        await check_kubectl(bridge, context, self._options.bridge)
         self._print_next_steps(bridge)
 
     async def _wait_for_cluster(self, config: ConfigFile, bridge: Bridge, repaired: Sequence[Machine]) -> None:

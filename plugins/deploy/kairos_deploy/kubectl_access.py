@@ -10,6 +10,7 @@ import shutil
 import time
 from collections.abc import Awaitable, Callable
 from hashlib import sha256
+from typing import Any
 
 import click
 
@@ -42,24 +43,30 @@ async def wait_for_bridge(bridge: Bridge, cluster_id: str) -> None:
     await _retry(lambda: _check_connected(bridge, cluster_id))
 
 
-async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> None:
-    """Add the cluster to the user's kubeconfig. Raises DeployError.
+async def set_up_kubectl(bridge: Bridge, cluster_id: str, mode: str | None) -> str:
+    """Add the cluster to the user's kubeconfig, and return the name of its context. Raises DeployError.
 
     `mode` says how `kairos bridge` keeps running. If it is None, the bridge starts on demand.
     """
-    click.echo(f"Kubeconfig: {await _retry(lambda: _merge(bridge, cluster_id))}.")
+    merged = await _retry(lambda: _merge(bridge, cluster_id))
+    context: str = merged["context"]
+    result = f"kubectl uses the context {context!r} now."
+    if merged.get("is_current") is False:
+        result = f"kubectl keeps its context. To switch: kubectl config use-context {shlex.quote(context)}"
+    click.echo(printable(f"Kubeconfig: merged into {merged['file']}; {result}"))
     if mode == "background" and bridge.is_on_demand:
         await bridge.stop()
         await bridge.start(stays=True)
     if mode == "service" and not bridge.is_service:
         await bridge.install_service()
+    return context
 
 
-async def check_kubectl(bridge: Bridge, mode: str | None) -> None:
+async def check_kubectl(bridge: Bridge, context: str, mode: str | None) -> None:
     """List the Nodes with kubectl, and stop the bridge if it should not stay. Raises DeployError."""
     needs_bridge = await bridge.carries_kubectl()
     if shutil.which("kubectl"):
-        click.echo(f"\n{await _retry(_list_nodes)}\n")
+        click.echo(f"\n{await _retry(lambda: _list_nodes(context))}\n")
     else:
         click.echo("kubectl is not installed on this machine. Install it, then run: kubectl get nodes")
     if mode == "none" or (mode is None and bridge.is_new and not needs_bridge):
@@ -75,7 +82,7 @@ async def _check_connected(bridge: Bridge, cluster_id: str) -> None:
         )
 
 
-async def _merge(bridge: Bridge, cluster_id: str) -> str:
+async def _merge(bridge: Bridge, cluster_id: str) -> dict[str, Any]:
     """Add the cluster to the user's kubeconfig under its name, or under its id if that name is taken."""
     try:
         return await _merge_with(bridge)
@@ -88,20 +95,22 @@ async def _merge(bridge: Bridge, cluster_id: str) -> str:
         return await _merge_with(bridge, f"--context={name}")
 
 
-async def _merge_with(bridge: Bridge, *options: str) -> str:
-    """Run `kairos get-kubeconfig --merge`, and describe the result. Raises DeployError."""
-    output = await run((*KAIROS, "get-kubeconfig", "--merge", "--json", f"--api={bridge.api}", *options))
+async def _merge_with(bridge: Bridge, *options: str) -> dict[str, Any]:
+    """Run `kairos get-kubeconfig --merge`, and return its result. Raises DeployError."""
+    command = ("get-kubeconfig", "--merge", "--switch-if-first", "--json", f"--api={bridge.api}", *options)
+    output = await run((*KAIROS, *command))
     try:
-        result = json.loads(output.stdout)
+        result: dict[str, Any] = json.loads(output.stdout)
     except ValueError:  # it has failed before the merge
         raise DeployError(output.reason) from None
     if "error" in result:
         raise _MERGE_ERRORS.get(result["error"]["code"], DeployError)(output.reason)
-    return printable(f"merged into {result['file']}; kubectl uses the context {result['context']!r} now")
+    return result
 
 
-async def _list_nodes() -> str:
-    output = await run(["kubectl", "get", "nodes", "--request-timeout=20s"], timeout=CONNECT_TIMEOUT)
+async def _list_nodes(context: str) -> str:
+    command = ["kubectl", "get", "nodes", f"--context={context}", "--request-timeout=20s"]
+    output = await run(command, timeout=CONNECT_TIMEOUT)
     if output.code:
         raise DeployError(
             f"the cluster is ready, but kubectl get nodes fails: {output.reason}. See: {own_command('doctor')}"
