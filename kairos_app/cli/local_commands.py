@@ -1,8 +1,10 @@
-"""Keeps the commands that act only on this machine from running when the user has selected another cluster."""
+"""Compares the selected cluster with this machine's own, for the commands that act on this machine."""
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -10,6 +12,7 @@ import click
 from kairos_app.cli.options import HAS_CLUSTER_OPTION
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.system import IS_LINUX
+lazy from kairos_app.api.clusters import VARIABLE, all_clusters, known_clusters, selected_name
 
 
 def check_selected_cluster(paths: Sequence[Path] = (), *, is_disruptive: bool = False) -> None:
@@ -22,7 +25,6 @@ def check_selected_cluster(paths: Sequence[Path] = (), *, is_disruptive: bool = 
     if not has_option and not is_disruptive:
         return
 
-    from kairos_app.api.clusters import VARIABLE, known_clusters, selected_name
     from kairos_app.cli.bridges.local_agent import has_agent_identity
 
     name = selected_name()
@@ -39,6 +41,22 @@ def check_selected_cluster(paths: Sequence[Path] = (), *, is_disruptive: bool = 
             f"this command acts only on this machine, which is not known to be in the cluster {name!r}. "
             f"Run it on a machine of that cluster. To run it here, {advice}"
         )
+
+
+def select_by_network_id(context: click.Context) -> None:
+    """Let --cluster be a network id, as in a notification, unless a cluster has that name. Raises ConfigError."""
+    name = selected_name()
+    if name in all_clusters():
+        return
+    matches = []
+    for cluster in known_clusters().values():
+        with suppress(KairosError):  # another cluster's file is invalid
+            matches += [cluster.name] if cluster.network()[1] == name else []
+    if len(matches) == 1:
+        os.environ[VARIABLE] = matches[0]
+    elif not matches and (own := _own_network(())) and own[1] == name:
+        del os.environ[VARIABLE]
+        del context.meta[HAS_CLUSTER_OPTION]
 
 
 def _own_network(paths: Sequence[Path]) -> tuple[str, str] | None:

@@ -11,6 +11,7 @@ import click
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.errors import ControlError, KairosError
+lazy from kairos_app.cli.local_commands import select_by_network_id
 
 if TYPE_CHECKING:
     from kairos_app.api.client import ApiClient
@@ -21,7 +22,7 @@ PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
 
 HAS_CLUSTER_OPTION = "kairos.has_cluster_option"
-"""The key in click's `Context.meta` that tells --cluster from $KAIROS_CLUSTER."""
+"""The key in click's `Context.meta` for the value of --cluster, which tells that from $KAIROS_CLUSTER."""
 
 
 watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
@@ -47,7 +48,7 @@ def _select_cluster(context: click.Context, _: click.Parameter, name: str | None
         each: os.environ.pop(each) for each in (clusters.VARIABLE, *agent_address.VARIABLES) if each in os.environ
     }
     os.environ[clusters.VARIABLE] = name
-    context.meta[HAS_CLUSTER_OPTION] = True
+    context.meta[HAS_CLUSTER_OPTION] = name
 
     @context.call_on_close
     def restore() -> None:
@@ -78,6 +79,8 @@ def _prepare_requests(context: click.Context, _: click.Parameter, api: str | Non
     from kairos_app.api.minimum_version import with_version_check
     from kairos_app.api.retries import with_retries
 
+    if HAS_CLUSTER_OPTION in context.meta and not context.resilient_parsing:
+        select_by_network_id(context)
     notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
     if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts
         context.parent.with_resource(notice.as_current())

@@ -14,6 +14,8 @@ from typing import Any, NamedTuple
 import click
 
 from kairos_core.errors import ControlError
+lazy from kairos_app.api import clusters
+lazy from kairos_sdk.suggested_commands import with_cluster
 
 __all__ = ["printable"]
 
@@ -32,15 +34,21 @@ class Colored(NamedTuple):
         return (click.style(text, fg=self.color) if self.color else text) + " " * (width - len(text))
 
 
+def for_selected_cluster(text: str) -> str:
+    """Add the selected cluster to each command that a message suggests, so that a pasted one reaches it too."""
+    name = os.environ.get(clusters.VARIABLE) if "kairos " in text else None
+    return with_cluster(text, name) if name else text
+
+
 def say(line: str) -> None:
     """Print a line of progress or advice on standard error. It may have text from peers."""
     with suppress(OSError):  # a closed terminal must not prevent a command's cleanup
-        click.echo(printable(line), err=True)
+        click.echo(printable(for_selected_cluster(line)), err=True)
 
 
 def print_line(line: str) -> None:
     """Print a line of a command's result on standard output. It may have text from peers."""
-    click.echo(printable(line))
+    click.echo(printable(for_selected_cluster(line)))
 
 
 def print_colored(text: str) -> None:
@@ -99,7 +107,7 @@ def print_json(value: Any, *, indent: int | None = 2) -> None:
 
 def print_result(value: Any, text: str, *, as_json: bool) -> None:
     """Print a command's result: the value as JSON, or else the text."""
-    click.echo(json.dumps(value, indent=2) if as_json else text)
+    click.echo(json.dumps(value, indent=2) if as_json else for_selected_cluster(text))
 
 
 def make_stdout_private() -> None:

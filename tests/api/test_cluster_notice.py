@@ -8,11 +8,11 @@ from click.testing import CliRunner
 
 from kairos_app.api.agent_address import Endpoint
 from kairos_app.api.client import ApiClient
-from kairos_app.api.clusters import ClusterNotice, known_clusters
+from kairos_app.api.clusters import Cluster, ClusterNotice, known_clusters
 from kairos_app.api.on_demand import ClusterBridge
 from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import confirm, yes_option
-from kairos_core import ControlError
+from kairos_core import ControlError, Finding, Severity
 from kairos_testing.served import served_node
 from tests.api.test_clusters import add, directory, run
 
@@ -55,6 +55,23 @@ def test_the_cluster_is_named_on_standard_error(directory, bridge, names, line, 
     add(directory, *names.split())
     result = run(*line.split())
     assert (result.exit_code, result.stderr) == (0, notice)
+
+
+def test_suggested_commands_select_the_same_cluster(directory, bridge, monkeypatch):
+    add(directory, "kairos", "stage")
+    finding = Finding("backup", Severity.WRONG, "there is none", "take one: kairos backup create")
+    status = replace(bridge.control.status(), verdict=finding)
+    monkeypatch.setattr(bridge.control, "status", lambda: status)
+    assert "take one: kairos --cluster stage backup create" in run("status", "--cluster", "stage").stdout
+    assert "take one: kairos backup create" in run("status").stdout
+    assert "take one: kairos backup create" in run("status", "--cluster", "stage", "--json").stdout
+
+
+def test_the_network_id_of_a_notification_selects_its_cluster(directory, bridge, monkeypatch):
+    add(directory, "kairos", "stage")
+    monkeypatch.setattr(Cluster, "network", lambda cluster: ("hash", {"stage": "shop"}.get(cluster.name, "home")))
+    assert run("--cluster", "shop", "status").stderr == "Cluster: stage\n"
+    assert "unknown cluster 'lab'" in run("--cluster", "lab", "status").stderr
 
 
 def test_a_bridge_that_the_user_has_started_is_asked_for_its_cluster(directory, bridge, monkeypatch):

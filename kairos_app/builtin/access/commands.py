@@ -19,7 +19,7 @@ from kairos_app.builtin.access.records import record_issue, record_revocation
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.kubeconfig import fetch_kubeconfig
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, make_stdout_private, print_json, printable
+from kairos_app.cli.output import format_columns, make_stdout_private, print_json, print_line, printable
 from kairos_app.cli.progress import Progress, timeout_option
 from kairos_core import ApiServerUnavailableError, ControlError
 from kairos_core.interfaces.extension import Extension, KubeconfigRequest
@@ -63,7 +63,7 @@ def list_access(api: str | None, as_json: bool, wait: float = DEFAULT_WAIT) -> N
     elif found:
         click.echo(format_columns(("USER", "ROLE", "NAMESPACES", "EXPIRES"), [_row(each) for each in found]))
     else:
-        click.echo("No user has a kubeconfig. To create one, run: kairos get-kubeconfig --user NAME")
+        print_line("No user has a kubeconfig. To create one, run: kairos get-kubeconfig --user NAME")
 
 
 @access.command("revoke")

@@ -14,7 +14,7 @@ from kairos_app.builtin.forward.server import Destination, ForwardServer
 from kairos_app.builtin.forward.wire import EXPOSED, Reason
 from kairos_app.cli.bridge import joining_options
 from kairos_app.cli.options import cluster_option
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.rootless_member import RootlessMember
 from kairos_core import Address, JobHost, PeerService, PortRanges, Stream
 
@@ -39,7 +39,7 @@ class Exposure(PeerService):
         """Announce the target to the members, and follow its address until cancelled."""
         problem = await self._resolve("")
         host.publish(EXPOSED, {"port": self._target.port})
-        click.echo(printable(f"Exposing {self._target}. To reach it: kairos forward {self._name}:{self._target.port}"))
+        print_line(f"Exposing {self._target}. To reach it: kairos forward {self._name}:{self._target.port}")
         while True:
             await asyncio.sleep(RESOLVE_INTERVAL)
             problem = await self._resolve(problem)

@@ -15,7 +15,7 @@ from kairos_app.cli.bridges.local_agent import has_agent_identity
 from kairos_app.cli.diagnosis.doctor_requests import examine_operator_key, is_bridge, read_findings, waiting_guest_port
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, config_option, json_option
-from kairos_app.cli.output import VERDICT_COLORS, Colored, print_colored, print_json, printable
+from kairos_app.cli.output import VERDICT_COLORS, Colored, for_selected_cluster, print_colored, print_json, printable
 from kairos_app.cli.sudo import print_path_note, sudo_command
 from kairos_core.errors import ConfigError, ControlError, KairosError
 from kairos_core.model import Command, Finding, Severity
@@ -97,7 +97,7 @@ def _report(findings: list[dict[str, Any]], *, as_json: bool, is_local: bool = F
     else:
         shown = _without_repeats(findings)
         text = "\n".join(line for finding in shown for line in _lines(finding))
-        print_colored(text)
+        print_colored(for_selected_cluster(text))
         if is_local:
             print_path_note("\n".join(finding["remedy"] or "" for finding in shown))
         click.echo(_summary(shown), err=True)

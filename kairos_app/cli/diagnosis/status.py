@@ -17,7 +17,7 @@ from kairos_app.api.clusters import ClusterNotice
 from kairos_app.cli.diagnosis.status_text import format_machine, format_status, format_verbose_status, machines_of
 from kairos_app.cli.examples import examples
 from kairos_app.cli.options import api_option, complete_nodes, json_option, watch_option
-from kairos_app.cli.output import print_colored, print_result
+from kairos_app.cli.output import for_selected_cluster, print_colored, print_result
 from kairos_core.errors import ControlError
 lazy from kairos_core.system.files import is_present
 
@@ -63,8 +63,8 @@ def status(api: str | None, as_json: bool, watch: bool, *, node: str | None = No
         if as_json:
             return json.dumps(machine or document, indent=None if watch else 2)
         if machine:
-            return format_machine(machine, document)
-        return format_verbose_status(document) if verbose else format_status(document)
+            return for_selected_cluster(format_machine(machine, document))
+        return for_selected_cluster(format_verbose_status(document) if verbose else format_status(document))
 
     if not watch:
         text = read()

@@ -8,7 +8,7 @@ import click
 
 from kairos_app.api.client import ApiClient, Contact
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.output import for_selected_cluster, format_columns, print_json
 from kairos_app.cli.progress import confirm, yes_option
 from kairos_app.cli.security.rotate import (
     CONFIRMATION_TIME,
@@ -71,7 +71,7 @@ def admit(  # noqa: PLR0913 - one parameter for each option
         click.echo(f"{_table(rows)}\n{CAUTION}", err=True)
         confirm("Admit?", yes=yes, advice="To skip the confirmation, give the full peer id or use --yes.")
     signer.send(*eras.admit(PeerId.parse(row["peer"]) for row in rows))
-    click.echo(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE", err=as_json)
+    click.echo(for_selected_cluster(f"Admitted: {labels(rows)}. To undo this: kairos revoke NODE"), err=as_json)
     if signer.contact is Contact.NONE:
         click.echo("Until a machine has joined, only this computer has the approval. Keep it running.", err=True)
     late = await_secret(client, [row for row in rows if row in waiting], 0 if no_wait else timeout)

@@ -13,7 +13,7 @@ from kairos_app.cli import progress
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.machines.forgotten_masters import restore_masters
 from kairos_app.cli.options import api_option, complete_nodes, json_option
-from kairos_app.cli.output import format_columns, print_json, print_result, printable
+from kairos_app.cli.output import format_columns, print_json, print_result, printable, say
 from kairos_app.cli.plugins.plugin_commands import find_plugin_command, plugin_command_names
 from kairos_app.cli.progress import yes_option
 from kairos_app.cli.signing import Signer
@@ -130,7 +130,7 @@ def _explain_new_generation(client: ApiClient, masters: str) -> None:
     text = NEVER_READY if status.get("was_never_ready") else WHAT_IT_DOES
     click.echo(text.format(**names), err=True)
     if masters:
-        click.echo(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE", err=True)
+        say(f"The new masters: {masters}. To choose others, first run: kairos role spare NODE")
 
 
 @cluster.command("confirm")

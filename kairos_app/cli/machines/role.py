@@ -21,7 +21,7 @@ from kairos_app.cli.machines.removal_checks import (
     node_lines,
 )
 from kairos_app.cli.options import api_option, checked_network, complete_nodes, json_option, network_option
-from kairos_app.cli.output import format_columns, print_json, print_result, printable
+from kairos_app.cli.output import format_columns, print_json, print_result, printable, say
 from kairos_app.cli.progress import ignore_budgets_option, yes_option
 from kairos_app.health.words import machine_words
 from kairos_core.cluster.machine_lookup import other_cluster_message
@@ -119,7 +119,7 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
         text = f"The role of {printable(node)} is now chosen automatically."
     print_result({"peer": peer, "role": wish}, text, as_json=as_json)
     if removal and (step := _remaining_step(removal, wish)):
-        click.echo(f"{step}. To follow it: kairos status --watch", err=True)
+        say(f"{step}. To follow it: kairos status --watch")
     drain.unblock()
 
 

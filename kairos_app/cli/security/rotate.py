@@ -11,7 +11,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.options import api_option, complete_nodes
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.progress import Progress, confirm, no_wait_option, timeout_option, yes_option
 from kairos_app.cli.signing import Signer, this_author
 from kairos_core.cluster.machine_lookup import MachineNames, UnknownMachineError, find_machine
@@ -152,11 +152,11 @@ def rotate(signer: Signer, plan: RotationPlan, timeout: float = CONFIRMATION_TIM
     signer.send(*orders)  # only the last order activates the secret, so an interruption changes nothing
     late = await_secret(signer.client, [row for row in plan.members if row["is_alive"]], timeout)
     if late:
-        click.echo(f"The network secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
+        print_line(f"The network secret is rotated. Not confirmed yet by {labels(late)}; watch: kairos status")
     else:
         click.echo("The network secret is rotated, and every online member has the new secret.")
     if not signer.client.get("members")["needs_approval"]:
-        click.echo("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
+        print_line("Only new machines need a new cloud-config: kairos create-config --renew OLD-FILE")
 
 
 def await_secret(client: ApiClient, rows: Sequence[Row], timeout: float = CONFIRMATION_TIME) -> list[Row]:

@@ -18,7 +18,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.operator_key import read_operator_keys
 from kairos_app.cli.options import api_option
-from kairos_app.cli.output import print_or_save, printable
+from kairos_app.cli.output import print_line, print_or_save, printable, say
 from kairos_app.cli.progress import Progress, ask, timeout_option, yes_option
 from kairos_app.cli.signing import Signer
 from kairos_apps.authority import INTERMEDIATE_RENEWAL, ONLY_KAIROS, Authority, is_valid, parse, public_key_of
@@ -48,7 +48,7 @@ def enable(yes: bool, api: str | None, timeout: float = WAIT) -> None:
     """Create or renew the cluster's CA, and offer to trust it on this device."""
     client = ApiClient(api)
     _sign_authority(client, timeout)
-    click.echo("HTTPS is enabled. For phones and other devices: kairos https certificate --output kairos-ca.crt")
+    print_line("HTTPS is enabled. For phones and other devices: kairos https certificate --output kairos-ca.crt")
     with _errors_as_notes():
         _offer_trust(client, yes=yes)
 
@@ -230,7 +230,7 @@ def _offer_trust(client: ApiClient, *, yes: bool) -> bool:
 def _note_unreached() -> None:
     for name in unreached_browsers():
         note = f"Note: {name} has no certificate database yet, so it does not trust the root certificate."
-        click.echo(printable(f"{note} Open any HTTPS site with it. Then run: kairos https trust"), err=True)
+        say(f"{note} Open any HTTPS site with it. Then run: kairos https trust")
 
 
 def _change_each(stores: Sequence[TrustStore], *, is_trusted: bool) -> Iterator[TrustStore]:

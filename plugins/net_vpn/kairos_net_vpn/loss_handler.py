@@ -8,7 +8,7 @@ import click
 
 from kairos_app.api.client import ApiClient
 from kairos_app.cli.loss_handlers import warning_if_unchecked
-from kairos_app.cli.output import printable
+from kairos_app.cli.output import print_line, printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, GuestAccess
 from kairos_core.interfaces.loss import Exposure, KeyChange, Loss, LossHandler, Recovery
@@ -22,7 +22,7 @@ class GuestsLossHandler(LossHandler):
 
     def plan(self, loss: Loss) -> None:
         for name in guests_by_node(ApiClient(loss.api)).get(loss.peer, ())[:MAX_GUESTS]:
-            click.echo(f"It has added the WireGuard guest {name}. To end its approval: kairos vpn peer remove {name}")
+            print_line(f"It has added the WireGuard guest {name}. To end its approval: kairos vpn peer remove {name}")
         with warning_if_unchecked("The routes that it advertises"):
             for line in describe_routes(ApiClient(loss.api), loss.peer):
                 click.echo(printable(line))
@@ -50,7 +50,7 @@ class GuestsLossHandler(LossHandler):
             except ControlError as error:
                 click.echo(printable(f"Not restored: the WireGuard guest {name}: {error} Add it again."))
                 continue
-            click.echo(f"The WireGuard guest {name} is back, and needs a new profile: kairos vpn peer show {name}")
+            print_line(f"The WireGuard guest {name} is back, and needs a new profile: kairos vpn peer show {name}")
             if any(text[0].isdecimal() for text in access.texts):
                 click.echo(f"Check its rules, because the nodes have new addresses: {' '.join(access.texts)}")
 

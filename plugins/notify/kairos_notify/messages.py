@@ -8,15 +8,17 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
+from kairos_app.api.clusters import DEFAULT
 from kairos_notify.chats import Chat, chat_of, fields_for, url_for, without_parameters
 from kairos_notify.decisions import Update
 from kairos_notify.destinations import Destination, Format
 from kairos_notify.problems import shortened
 from kairos_notify.samples import Sample
 from kairos_notify.wording import Background, Paragraph, format_clock, merged, paragraphs_of, texts_of, without_mentions
+from kairos_sdk.suggested_commands import with_cluster
 
 MAX_BODY = 3000
 """Bytes of a message's text. ntfy turns 4,096 bytes into an attachment, and Firebase limits the whole message."""
@@ -89,6 +91,8 @@ def back_message(origin: Origin) -> Message:
 def message_of(update: Update, sample: Sample, origin: Origin, background: Background | None = None) -> Message:
     """Word an update. Its text continues its title."""
     paragraphs = list(paragraphs_of(update, sample, background or Background(), origin.time))
+    if origin.cluster != DEFAULT:  # its owner may have several
+        paragraphs = [replace(each, remedy=with_cluster(each.remedy, origin.cluster)) for each in paragraphs]
     event = "problem" if update.opened else "resolved"
     if update.ongoing:
         event = "reminder"

@@ -14,7 +14,7 @@ from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.offsite_access import ask_destination, service_options
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json, printable
+from kairos_app.cli.output import format_columns, print_json, print_line, printable
 from kairos_app.cli.progress import timeout_option
 from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.cli.backup_mirror import mirror
@@ -88,11 +88,14 @@ def list_backups(
         for each in listing
     ]
     headings = ("BACKUP", "TIME", "AGE", "SIZE", "KUBERNETES", "COPIES")
-    click.echo(format_columns(headings, rows) if rows else "There is no backup yet. Take one: kairos backup create")
+    if rows:
+        click.echo(format_columns(headings, rows))
+    else:
+        print_line("There is no backup yet. Take one: kairos backup create")
     if listing and (data_break := listing[0].record.data_break):
-        click.echo(_describe_break(data_break))
+        print_line(_describe_break(data_break))
     if outside:
-        click.echo(printable(f"Outside copy: {outside}"))
+        print_line(f"Outside copy: {outside}")
     click.echo(_contents(listing[0].record) if listing else VOLUMES, err=True)
 
 

@@ -8,7 +8,7 @@ import click
 
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.kubeconfig import kubectl_follows_masters
-from kairos_app.cli.output import say
+from kairos_app.cli.output import print_line, say
 from kairos_app.cli.progress import confirm
 from kairos_core import PeerId
 from kairos_fleet.client.rollouts import Options
@@ -110,7 +110,7 @@ def finish(session: Session, result: str, timeout: float) -> None:
 def advise_on_kubeconfig(session: Session) -> None:
     """After the masters have changed, ask for a new kubeconfig, unless kubectl finds them by itself."""
     if not kubectl_follows_masters(session.network_id):
-        click.echo(FETCH_KUBECONFIG)
+        print_line(FETCH_KUBECONFIG)
 
 
 def confirm_plan(session: Session, lines: list[str], question: str, options: Options) -> None:

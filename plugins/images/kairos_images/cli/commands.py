@@ -17,7 +17,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
 from kairos_app.cli.options import api_option, json_option
-from kairos_app.cli.output import format_columns, print_json
+from kairos_app.cli.output import format_columns, print_json, print_line
 from kairos_app.cli.progress import duration_option, timeout_option, yes_option
 from kairos_core import ControlError, KairosError
 from kairos_images.catalog import CURRENT, PREVIOUS, REGISTRY, Image, parse_name
@@ -136,7 +136,7 @@ def list_command(api: str | None, as_json: bool) -> None:
         used_by = {reference: each.to_json() for reference, each in users.items()}
         print_json([{**row, "image": _name_in_manifest(row), "used_by": used_by.get(row["reference"])} for row in rows])
     elif not rows:
-        click.echo("The cluster has no pushed images. Push one with: kairos image push")
+        print_line("The cluster has no pushed images. Push one with: kairos image push")
     else:
         headings = ("IMAGE", "STATE", "DIGEST", "CPU", "SIZE", "PUSHED", "HOLDERS", "USED BY")
         click.echo(format_columns(headings, [_cells(row, users.get(row["reference"])) for row in rows]))
