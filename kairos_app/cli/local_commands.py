@@ -9,10 +9,12 @@ from pathlib import Path
 
 import click
 
-from kairos_app.cli.options import HAS_CLUSTER_OPTION
 from kairos_core.errors import ControlError, KairosError
 from kairos_core.system import IS_LINUX
 lazy from kairos_app.api.clusters import VARIABLE, all_clusters, known_clusters, selected_name
+
+HAS_CLUSTER_OPTION = "kairos.has_cluster_option"
+"""The key in click's `Context.meta` for the value of --cluster, which tells that from $KAIROS_CLUSTER."""
 
 
 def check_selected_cluster(paths: Sequence[Path] = (), *, is_disruptive: bool = False) -> None:

@@ -11,7 +11,7 @@ import click
 
 from kairos_core.cluster.machine_names import is_safe_name
 from kairos_core.errors import ControlError, KairosError
-lazy from kairos_app.cli.local_commands import select_by_network_id
+lazy from kairos_app.cli.local_commands import HAS_CLUSTER_OPTION, select_by_network_id
 
 if TYPE_CHECKING:
     from kairos_app.api.client import ApiClient
@@ -20,9 +20,6 @@ __all__ = ["api_option", "json_option"]
 
 PLACES = "/etc/kairos, /usr/local/cloud-config and /oem"
 """The default directories of configuration files (`host.files.DEFAULT_DIRECTORIES`), for help texts."""
-
-HAS_CLUSTER_OPTION = "kairos.has_cluster_option"
-"""The key in click's `Context.meta` for the value of --cluster, which tells that from $KAIROS_CLUSTER."""
 
 
 watch_option = click.option("--watch", "-w", is_flag=True, help="Keep showing changes until Ctrl-C.")
@@ -75,11 +72,11 @@ def cluster_option[F: Callable[..., Any]](f: F) -> F:
 
 
 def _prepare_requests(context: click.Context, _: click.Parameter, api: str | None) -> str | None:
-    from kairos_app.api.clusters import ClusterNotice
+    from kairos_app.api.clusters import VARIABLE, ClusterNotice
     from kairos_app.api.minimum_version import with_version_check
     from kairos_app.api.retries import with_retries
 
-    if HAS_CLUSTER_OPTION in context.meta and not context.resilient_parsing:
+    if os.environ.get(VARIABLE) and HAS_CLUSTER_OPTION in context.meta and not context.resilient_parsing:
         select_by_network_id(context)
     notice = ClusterNotice(wants_json=lambda: bool(context.params.get("as_json")))
     if context.parent and not context.resilient_parsing:  # a usage error closes only the parents' contexts

@@ -15,7 +15,7 @@ import click
 
 from kairos_core.errors import ControlError
 lazy from kairos_app.api import clusters
-lazy from kairos_sdk.suggested_commands import with_cluster
+lazy from kairos_app.cli.suggested_commands import with_cluster
 
 __all__ = ["printable"]
 

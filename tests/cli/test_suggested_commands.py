@@ -2,7 +2,7 @@
 
 import pytest
 
-from kairos_sdk.suggested_commands import with_cluster
+from kairos_app.cli.suggested_commands import with_cluster
 
 
 @pytest.mark.parametrize(

@@ -31,10 +31,10 @@ from kairos_fleet.inventory.publisher import Inventory
 from kairos_fleet.keys.holders import KeyHolders
 from kairos_fleet.messages import Message
 from kairos_fleet.offsite.backup_status import BackupStatus
+from kairos_fleet.offsite.drill import Drill
 from kairos_fleet.offsite.expectation import TOPIC as OFFSITE_TOPIC
 from kairos_fleet.offsite.expectation import Expectation
 from kairos_fleet.reachability import answer_ping
-from kairos_fleet.restore.drill import Drill
 from kairos_fleet.rollout.drain_losses import DrainLosses
 from kairos_fleet.rollout.driver import Callbacks, Rollouts
 from kairos_fleet.rollout.kinds import Actions

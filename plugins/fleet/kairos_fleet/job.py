@@ -16,7 +16,7 @@ from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.retention import RetentionSettings
 lazy from kairos_fleet.fleet import Fleet
-lazy from kairos_fleet.restore.drill import end_drill
+lazy from kairos_fleet.offsite.drill import end_drill
 
 if TYPE_CHECKING:
     from kairos_app.control.interface import Control

@@ -12,13 +12,13 @@ from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 from kairos_app.api.clusters import DEFAULT
+from kairos_app.cli.suggested_commands import with_cluster
 from kairos_notify.chats import Chat, chat_of, fields_for, url_for, without_parameters
 from kairos_notify.decisions import Update
 from kairos_notify.destinations import Destination, Format
 from kairos_notify.problems import shortened
 from kairos_notify.samples import Sample
 from kairos_notify.wording import Background, Paragraph, format_clock, merged, paragraphs_of, texts_of, without_mentions
-from kairos_sdk.suggested_commands import with_cluster
 
 MAX_BODY = 3000
 """Bytes of a message's text. ntfy turns 4,096 bytes into an attachment, and Firebase limits the whole message."""
