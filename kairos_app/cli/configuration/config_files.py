@@ -7,7 +7,7 @@ from collections.abc import Callable
 import click
 
 from kairos_app.api.clusters import selected_cluster
-from kairos_app.cli.options import HAS_CLUSTER_OPTION
+from kairos_app.cli.local_commands import HAS_CLUSTER_OPTION
 from kairos_core.host.files import read_documents
 
 

@@ -35,7 +35,7 @@ while :; do sleep 1 & wait; done
 DATA = "/var/lib/rancher/k3s"
 OWN_SOCKET = "/run/own/containerd.sock"
 OWN_CONTAINERD = f"""
-sed -e s#/run/k3s/containerd#/run/own# -e s#{DATA}/agent/containerd#/var/lib/rancher/own# \\
+sed -e s#/run/k3s/containerd#/run/own# -e s#{DATA}/agent/containerd#/var/lib/rancher/own# -e s/10010/10011/ \\
     {DATA}/agent/etc/containerd/config.toml >/run/own.toml
 PATH={DATA}/data/current/bin:$PATH exec containerd --config=/run/own.toml
 """
@@ -134,8 +134,13 @@ async def test_a_containerd_that_runs_outside_k3s_stops_the_newer_pods_first(for
             pytest.skip("only k3s stops pods before a restore, and the plan says so")
         kubectl = cluster.kubectl
         machine = cluster.masters[0].machine
-        await machine.start("sh", "-ec", OWN_CONTAINERD, log="containerd")
-        await eventually(lambda: machine.run("sh", "-ec", IMPORT, timeout=TIMEOUT), TIMEOUT)
+        containerd = await machine.start("sh", "-ec", OWN_CONTAINERD, log="containerd")
+
+        async def import_images():
+            assert containerd.is_running, containerd.last_lines()
+            await machine.run("sh", "-ec", IMPORT, timeout=TIMEOUT)
+
+        await eventually(import_images, TIMEOUT)
         change = f"k3s: {{args: [--container-runtime-endpoint={OWN_SOCKET}]}}"
         cluster.laptop.path("/run/change.yaml").write_text(change)
         print(await kairos_with_plan(cluster.laptop, "apply", "/run/change.yaml"))
