@@ -23,7 +23,7 @@ from kairos_app.control.operator_keys import describe_disagreement
 from kairos_app.control.order_service import SERVICE, OrderService
 from kairos_app.control.other_clusters import examine_other_clusters, machines_of_other_clusters
 from kairos_app.control.ping import ping
-from kairos_app.control.refusals import NEEDS_ORDER, RoleRefusal
+from kairos_app.control.refusals import NEEDS_ORDER, NO_CONTACT, RoleRefusal
 from kairos_app.control.sleep_check import SleepCheck
 from kairos_app.control.tunnel_meter import TunnelMeter
 from kairos_app.health.summary import as_warning
@@ -234,7 +234,14 @@ class AgentControl(Control):
         if view.mandate is None and peer not in view.nodes:
             raise ControlError(f"no node of this network is called {peer}. See: kairos role list")
         self._check_may_set(peer, role)
+        if view.mandate is None:
+            await self._require_contact()
         await self.put(ROLES, str(peer), {"role": role.value} if role else None)
+
+    async def _require_contact(self) -> None:
+        """Raise ControlError on a bridge that reaches no machine. Its request would take effect at any later time."""
+        if not await self.catch_up():
+            raise ControlError(NO_CONTACT)
 
     def _check_may_set(self, peer: PeerId, role: Role | None) -> None:
         """Refuse a role change that the other nodes would ignore. Raises ControlError."""
@@ -337,6 +344,7 @@ class AgentControl(Control):
             return
         if self._has_operator_key:
             raise ControlError(f"removing a machine {NEEDS_ORDER} kairos node remove {peer.short}")
+        await self._require_contact()
         if refusal := self.removal(peer)["refusal"]:
             raise ControlError(refusal)
         await self.put(ROLES, str(peer), leave_requests.LEAVE_REQUEST)

@@ -47,6 +47,7 @@ ADDED = (
     DashboardAction("put", "ledger set values", ENTRY),
     DashboardAction("follow", "ledger watch", is_read_only=True),
     DashboardAction("ask", "cluster new-generation", checks_plan=True),
+    DashboardAction("ask-without-plan", "cluster new-generation"),
 )
 PUT = {"arguments": {"key": "colour", "value": "1"}}
 NOBODY = {"arguments": {"node": "nobody", "role": "worker"}, "dry_run": True}
@@ -266,6 +267,11 @@ def test_a_command_is_stopped_at_the_time_limit(bridge: Bridge, monkeypatch: pyt
 def test_a_confirmation_prompt_is_declined_if_the_changes_differ_from_the_preview(bridge: Bridge) -> None:
     code, lines = bridge.run("ask", {"plan": "another plan"})
     assert (code, any("The plan differs" in line for line in lines)) == (1, True), lines
+
+
+def test_a_question_that_the_page_cannot_answer_offers_no_choice(bridge: Bridge) -> None:
+    code, lines = bridge.run("ask-without-plan", {})
+    assert (code, "Abandon the cluster?" in lines) == (1, True), lines
 
 
 def test_a_confirmed_plan_may_differ_in_ages_and_progress_but_in_nothing_else(bridge: Bridge, planned: Path) -> None:

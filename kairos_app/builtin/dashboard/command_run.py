@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
+import re
 import secrets
 import shlex
 import signal
@@ -30,6 +31,7 @@ STOP_TIMEOUT = 5.0
 """Seconds after which an interrupted command is killed."""
 
 _QUESTION = b"[y/N]:"  # the end of the prompt of click.confirm
+_UNANSWERED = re.compile(rb" \[[yY]/[nN]\]: *$")  # a page offers no way to answer
 
 
 class CommandRun:
@@ -94,6 +96,7 @@ class CommandRun:
         if not lines or self._size > MAX_OUTPUT:
             return
         self._size += sum(len(line) + 1 for line in lines)
+        lines = [_UNANSWERED.sub(b"", line) for line in lines]
         texts = [printable(line[:MAX_LINE].decode(errors="replace").expandtabs()) for line in lines]
         for text in texts:
             if self._mark not in text:

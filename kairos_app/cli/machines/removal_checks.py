@@ -74,9 +74,9 @@ def volume_lines(  # noqa: PLR0913 - the options are keyword-only
                 if is_online:
                     yield "    To lose no write, first move each: kairos volume move NAMESPACE/CLAIM NODE"
                 if will_restore:
-                    yield "    Those with a backup go back to it, and lose the later writes."
+                    yield "    Only those with a backup are restored, without the later writes."
                 else:
-                    yield "    Those with a backup can be restored afterwards, without later writes."
+                    yield "    Only those with a backup can be restored afterwards, without the later writes."
                 if offers_restore and not will_restore:
                     yield "    --yes does so unasked, except with --no-wait."
     except KairosError:

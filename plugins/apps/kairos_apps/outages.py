@@ -51,7 +51,7 @@ class Outages:
         self.entry = entry
         self._written = now - REWORD
         self._is_outdated = entry is not None
-        self._named_before = {each.host for each in outages_in(entry or {})}
+        self._named_before = {each.host: each for each in outages_in(entry or {})}
         self._outages: dict[str, _Outage] = {}
         self._due: dict[str, float] = {}
         self._explained: AbstractSet[str] = frozenset()
@@ -73,7 +73,7 @@ class Outages:
 
     def observe(self, host: str, report: Report | None, now: float) -> None:
         """Take in the report on a host or a workload, or None if it is gone."""
-        outage = self._outages.get(host)
+        outage = self._outages.get(host) or self._take_over(host, report, now)
         if outage and outage.is_named and report and report.state is State.UNKNOWN and report.remedy:
             # Without a remedy, it is of a kind that Kairos can never check, so no good news would follow.
             report = replace(report, state=outage.report.state, reason=f"no recovery was seen: {report.reason}")
@@ -97,7 +97,7 @@ class Outages:
         """Bring `entry` up to date, without the `explained` workloads. Call it only when all have been observed."""
         self._is_outdated |= explained != self._explained
         self._explained = explained
-        self._named_before = set()
+        self._named_before = {}
         for host in [host for host, due in self._due.items() if due <= now]:
             del self._due[host]
             outage = self._outages[host]
@@ -116,6 +116,14 @@ class Outages:
             self.entry = entry
             self._written = now
         self._is_outdated = False
+
+    def _take_over(self, host: str, report: Report | None, now: float) -> _Outage | None:
+        """A new agent gives missing pods their time to start again. That ends no outage that its last run has named."""
+        earlier = self._named_before.get(host)
+        if earlier is None or earlier.state != State.DOWN or report is None or report.state is not State.STARTING:
+            return None
+        self._outages[host] = _Outage(replace(report, state=State.DOWN), now, is_named=True)
+        return self._outages[host]
 
     def _schedule(self, host: str, outage: _Outage) -> None:
         self._due.pop(host, None)

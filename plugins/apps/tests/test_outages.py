@@ -54,6 +54,11 @@ def test_a_crashing_pod_stays_named_while_it_restarts():
     assert play(*steps) == [(GRACE, "down")]
 
 
+def test_an_outage_outlasts_a_restart_of_the_agent_until_the_application_is_ready():
+    entry = {"hosts": [["shop", "down", "", ""]], "down": 1, "degraded": 0}
+    assert play((0, "starting"), (120, "down"), (200, "ready"), entry=entry) == [(200 + RECOVERY, "")]
+
+
 def test_a_new_reason_waits_but_a_new_state_does_not():
     steps = [(0, "down", "a"), (GRACE + 1, "down", "b"), (GRACE + 2, "down", "c"), (GRACE + REWORD + 1, "degraded")]
     assert play(*steps) == [(GRACE, "down a"), (GRACE + REWORD, "down c"), (GRACE + REWORD + 1, "degraded")]

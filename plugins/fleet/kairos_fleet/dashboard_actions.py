@@ -14,10 +14,16 @@ def follow_rollout(get: Callable[..., Any], values: Mapping[str, str], *, kind: 
     found = [each["id"] for each in get("rollouts")["rollouts"] if kind in ("", each["kind"])]
     if not found:  # the command had nothing to change
         return
+    awaited: set[str] = set()
     while rollout := next((each for each in get("rollouts")["rollouts"] if each["id"] == found[-1]), None):
         rows = [row for row in rollout["machines"] if row["step"] != "done"]
+        if gone := awaited - {row["name"] for row in rollout["machines"]}:
+            raise ControlError(f"not changed, because removed or skipped: {clean(', '.join(sorted(gone)), 200)}")
+        if not rollout["machines"] and rollout["missed"]:
+            raise ControlError(rollout["message"])
         if not rows:
             return
+        awaited = {row["name"] for row in rows}
         if failed := next((row for row in rows if row["step"] == "failed"), None):
             raise ControlError(f"{failed['name']}: {failed['reason']}")
         if rollout["status"] == "aborted":

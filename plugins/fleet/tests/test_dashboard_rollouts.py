@@ -9,7 +9,7 @@ from kairos_core import ControlError
 @pytest.fixture
 def rollout():
     machines = [{"name": "one", "step": "done", "reason": ""}, {"name": "two", "step": "offline", "reason": ""}]
-    return {"id": "a", "kind": "restart", "status": "complete", "machines": machines}
+    return {"id": "a", "kind": "restart", "status": "complete", "machines": machines, "missed": 0}
 
 
 @pytest.fixture
@@ -28,6 +28,12 @@ def test_the_wait_ends_when_the_offline_machine_has_changed(rollout, steps):
 def test_a_machine_that_fails_after_its_return_fails_the_action(rollout, steps):
     rollout["machines"][1] |= {"step": "failed", "reason": "the disk is full"}
     with pytest.raises(ControlError, match="two: the disk is full"):
+        next(steps)
+
+
+def test_the_removal_of_the_awaited_machine_is_no_success(rollout, steps):
+    del rollout["machines"][1]
+    with pytest.raises(ControlError, match="removed or skipped: two"):
         next(steps)
 
 

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 from kairos_fleet.definition import rules
 from kairos_fleet.definition.differences import Report, differences, findings
 from kairos_fleet.definition.kubernetes_target import Target
-from kairos_fleet.definition.record import MAX_NAME, MAX_SHARED, MAX_SHOWN, Definition, Outcome, Shared
-from kairos_fleet.rollout.order import Mode, Order, key_of
+from kairos_fleet.definition.record import MAX_BEHIND, MAX_NAME, MAX_SHARED, MAX_SHOWN, Definition, Outcome, Shared
+from kairos_fleet.rollout.order import KEY_LENGTH, Mode, Order, key_of
 from kairos_fleet.rollout.state import Progress, State, Step
 from kairos_fleet.rollout.view import View, halt_reason
 
@@ -185,7 +185,7 @@ def test_the_advice_for_a_master_that_is_ahead_finishes_the_upgrade(version, rem
 
 def test_the_largest_definition_and_report_fit_into_a_ledger_entry():
     shared = {str(at).ljust(MAX_NAME): Shared(SettingScope.PERMANENT, "x" * MAX_SHOWN) for at in range(MAX_SHARED)}
-    outcome = Outcome(id="1" * 12, time=1 << 35, halt="x" * rules.MAX_HALT)
+    outcome = Outcome(id="1" * 12, time=1 << 35, halt="x" * rules.MAX_HALT, behind=("x" * KEY_LENGTH,) * MAX_BEHIND)
     largest = replace(
         START, shared=shared, outcomes=dict.fromkeys(("settings", "kubernetes", "agent", "restart"), outcome)
     )

@@ -45,12 +45,14 @@ def test_a_volume_with_a_backup_goes_back_to_it_only_if_the_command_does_not_ask
 @pytest.mark.parametrize("holders", [[], [OWNER]], ids=["none", "only on the machine itself"])
 def test_no_restore_is_promised_for_a_volume_without_a_backup(plan, holders):
     line = plan(holders, will_restore=True)
-    assert "has NO backup" in line
+    assert "will be LOST: it has NO backup" in line
     assert "restore" not in line
 
 
 def test_an_online_machine_backs_its_volume_up_first(plan):
-    assert "is backed up first" in plan([], will_save=True)
+    assert "is backed up first" in plan(["holder"], will_save=True)
+    assert "LOST" not in plan(["holder"], will_save=True)
+    assert "LOST if this one fails" in plan([], will_save=True)
 
 
 def test_the_other_kinds_of_volumes_have_their_own_results(plan):

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from kairos_apps.report import Report, State
 from kairos_fleet.rollout.health import CRASH_TIMEOUT
 
 from kairos_testing.agents import Agent, Network, install_engine, launch, until
@@ -22,6 +23,8 @@ pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.timeout(900)
 BREAK_K3S = (
     "printf '#!/bin/sh\\necho damaged >&2; exit 1' >/run/bad; chmod +x /run/bad; mount -B /run/bad $(command -v k3s)"
 )
+
+SHOP_IS_DOWN = Report(host="shop.kairos", state=State.DOWN)
 
 RECORD_SUMMARIES = """() => {
   const summary = document.querySelector(".summary-text");
@@ -86,7 +89,7 @@ async def test_a_restart_is_followed_to_its_real_result(owner: Owner) -> None:
     await operator.plan_restart(worker.name, "Kubernetes")
     await operator.click("Restart")
     await operator.sees(rf"^Waiting.*{worker.name} \(offline\)", STATUS)
-    await operator.sees("^incomplete$", "#rollout-status")
+    await operator.sees("^waiting$", "#rollout-status")
     await operator.inspect("restart-offline")
     await operator.page.reload()
     await operator.sees(f"Restart {worker.name}: waiting", "#notice")
@@ -103,6 +106,67 @@ async def test_a_restart_is_followed_to_its_real_result(owner: Owner) -> None:
     await operator.confirm("Abort the rollout", "abort")
     await operator.page.locator("#do-abort").wait_for(state="hidden")
     assert await operator.page.locator(":focus").is_visible()
+
+
+async def test_a_waiting_reboot_can_be_aborted_and_does_not_finish_by_a_removal(owner: Owner) -> None:
+    operator, page = owner.operator, owner.operator.page
+    master, worker = await owner.start_cluster(2)
+    await owner.switch_off(worker)
+    for _ in range(2):
+        await operator.plan_restart(worker.name, "The whole machine")
+        await operator.click("Restart")
+        await operator.sees("^Waiting", STATUS)
+        await operator.click("Continue in the background")
+    await operator.sees(f"Restart {worker.name}: did not finish", "#notice")  # the second has replaced the first
+    await page.set_viewport_size(PHONE)
+    assert (await page.locator("#notice").bounding_box())["height"] < PHONE["height"] / 6
+    await operator.inspect("two-results", size=PHONE)
+    for _ in range(2):
+        await page.locator("#notice").get_by_role("button", name="Dismiss").first.click()
+    await page.reload()
+    await operator.sees("Rollout 'Reboot' waiting", "#activities")
+    await operator.plan_restart(master.name, "Kubernetes")
+    await operator.sees(f"This cancels the rollout 'Reboot', which still waits for: {worker.name}", "[aria-label=Plan]")
+    await operator.click("Cancel")
+    await operator.inspect("waiting-reboot")
+    await operator.click("Abort…", "Abort the rollout")
+    await operator.sees("^Finished", STATUS)
+    await operator.click("Done")
+    await page.locator("#activities").wait_for(state="hidden")
+
+    await operator.plan_restart(worker.name, "The Kairos agent")
+    await operator.click("Restart")
+    await operator.sees("^Waiting", STATUS)
+    await operator.click("Continue in the background", worker.name)
+    await owner.laptop.sh(f"kairos node remove {worker.name} --yes")
+    await operator.sees("no longer in the cluster", "#dialog")
+    assert await page.locator("#dialog button").all_inner_texts() == ["×"]
+    await operator.click("Close")
+    await operator.sees(f"Restart {worker.name}: did not finish", "#notice")
+    await operator.sees("aborted · 0 of 1 done", "#rollout")
+
+    await page.route("**/apps?details=1", lambda route: route.fulfill(json=[SHOP_IS_DOWN.to_json()]))
+    await operator.sees("^Down: shop.kairos$", "#down")
+    assert (await page.title()).startswith("! Down: shop.kairos")
+
+    await operator.click("Add a phone")
+    await page.get_by_label("May reach").fill("  ")
+    assert await page.locator("#dialog input:invalid").count() == 1
+    await operator.click("Close")
+
+    await owner.laptop.machine.link.down()
+    await operator.sees("^This machine is cut off from the network$")
+    for action in ("Restart…", "Remove…"):
+        await operator.click(master.name, action)
+        await operator.sees(f"the state of {master.name} is unknown. Nothing was done", "#dialog")
+        await operator.click("Close")
+
+    await owner.end_bridge()
+    await operator.sees("^Out of date", "#session")
+    await page.set_viewport_size(PHONE)
+    await page.locator("#rows").scroll_into_view_if_needed()
+    assert 0 <= (await page.locator("#session").bounding_box())["y"] < PHONE["height"] / 10
+    await page.screenshot(path=operator.shots / "stale.png")
 
 
 async def test_a_restart_with_a_damaged_k3s_is_shown_as_a_failure(owner: Owner) -> None:

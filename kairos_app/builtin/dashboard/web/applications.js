@@ -1,24 +1,25 @@
 // Fetches the applications, volumes and pushed images. Plugins provide these routes of the API, so they may not exist.
 import { getOptional, throttle } from "./api.js";
 import { showApplicationTable } from "./application-table.js";
-import { $, h, setText, showList } from "./dom.js";
+import { $, h, showList } from "./dom.js";
 import { bytes, joinNames, shorten } from "./format.js";
 
 export const DOWN_FACT = "Down";
 const INTERVAL = 15_000; // ms between two requests; the agent asks a master
 const SHORT_INTERVAL = 5000; // the same for up to FEW applications, whose list is small
 const FEW = 200;
-let overview = null, applications = [], volumes = null, imageCount = 0;
+let overview = null, onFetched = () => {}, applications = [], volumes = null, imageCount = 0;
 
 const refreshFew = throttle(SHORT_INTERVAL, fetchApplications), refreshMany = throttle(INTERVAL, fetchApplications);
 const refreshVolumes = throttle(INTERVAL, fetchVolumes), refreshImages = throttle(INTERVAL, fetchImages);
 
-/** Shows which applications are down, as `kairos status` does, and fetches the lists if they are old. */
-export function showApplications(current) {
-  overview = current;
-  const down = overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
-  $("down").hidden = !down || overview.verdict.mood === "lost";
-  if (down) setText($("down-link"), `Down: ${down}`);
+/** Names the applications that are down. The table may know of an outage before the status does. */
+export const namesOfDown = ({ job_facts }) => job_facts.find(([label]) => label === DOWN_FACT)?.[1]
+  ?? joinNames(applications.filter(({ state }) => state === "down").map(({ host }) => shorten(host, 120)));
+
+/** Fetches the lists if they are old, and then calls `changed`. */
+export function showApplications(current, changed) {
+  [overview, onFetched] = [current, changed];
   (applications.length > FEW ? refreshMany : refreshFew)();
   refreshVolumes();
   refreshImages();
@@ -29,6 +30,7 @@ async function fetchApplications() {
   if (answer === undefined) applications = applications.map((each) => ({ ...each, state: "unknown", reason: "the request for its state has failed", remedy: "" }));
   else applications = answer ?? [];
   showApplicationTable(applications, volumes, overview);
+  onFetched();
 }
 
 async function fetchVolumes() {

@@ -42,5 +42,5 @@ function show() {
     element.hidden = !text;
     render(element, notice, () => [text, advice && ` ${advice} `, advice && copyable(SIGN_IN)]);
   }
-  if (link !== "live") $("session").hidden = true; // the summary says it
+  if (link === "none") $("session").hidden = true; // the summary says it
 }

@@ -5,7 +5,7 @@ import { send } from "./api.js";
 import { button, command, form, hint, open, select } from "./dialog.js";
 import { h, render } from "./dom.js";
 import { isMaster, shellCommand, shorten } from "./format.js";
-import { latest } from "./latest.js";
+import { latest, overview } from "./latest.js";
 
 const ROLES = { auto: "Let the network decide", worker: "Worker", master: "Master", "master/ha": "Additional master", none: "No Kubernetes" };
 const RESTARTS = { "": "The Kairos agent", engine: "Kubernetes", reboot: "The whole machine" };
@@ -17,8 +17,23 @@ const RESTART_EFFECTS = {
 const NO_COPIES = "Its local volumes and the backups that it holds are lost. To list all that goes with it, and to copy the backups first, run “kairos node remove” instead.";
 const pending = h("div", { class: "pending" }); // part of the dialog "Add a machine"
 
+/** Returns why no action on a machine is possible, or false. */
+function obstacleFor({ peer, label }) {
+  if (!overview.machines.has(peer)) return `${label} is no longer in the cluster, so nothing was done.`;
+  return overview.machines.get(peer).state === "unknown" && `No machine answers, so the state of ${label} is unknown. Nothing was done.`;
+}
+
 /** Starts an action that `describe` derives from the machine's newest data. */
-const performOn = (machine, describe) => perform(() => describe(latest(machine)));
+const performOn = (machine, describe) => perform(() => {
+  const action = describe(latest(machine));
+  return { ...action, obstacle: obstacleFor(machine) || action.obstacle };
+});
+
+/** Opens the dialog in which the user chooses the details of an action on a machine. */
+function openChoice(machine, title, content) {
+  const obstacle = obstacleFor(machine);
+  open(title, obstacle ? h("p", { role: "alert" }, obstacle) : content);
+}
 
 export function openAddMachine() {
   const host = h("input", { required: true, placeholder: "user@192.168.1.20", autocomplete: "off", autocapitalize: "none", spellcheck: "false",
@@ -49,7 +64,7 @@ const approve = ({ name, peer }) => perform(() => ({
 
 export function openRestart(machine) {
   const target = select(RESTARTS);
-  open(`Restart ${machine.label}`, form(h("label", null, "Restart", target), "Continue", () => restart(machine, target.value)));
+  openChoice(machine, `Restart ${machine.label}`, form(h("label", null, "Restart", target), "Continue", () => restart(machine, target.value)));
 }
 
 const restart = (machine, target) => performOn(machine, ({ label, peer, alive }) => ({
@@ -60,7 +75,7 @@ const restart = (machine, target) => performOn(machine, ({ label, peer, alive })
 
 export function openRole(machine) {
   const role = select(ROLES, machine.role);
-  open(`Set the role of ${machine.label}`, form(h("label", null, "Role", role), "Continue", () => performOn(machine, (now) => describeRole(now, role.value))));
+  openChoice(machine, `Set the role of ${machine.label}`, form(h("label", null, "Role", role), "Continue", () => performOn(machine, (now) => describeRole(now, role.value))));
 }
 
 function describeRole(machine, role) {

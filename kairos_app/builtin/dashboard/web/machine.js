@@ -23,10 +23,11 @@ export function openMachine(overview, peer) {
   updateMachine(overview);
 }
 
-/** Updates the dialog, if it is open. A machine that has left keeps its last data. */
+/** Updates the dialog, if it is open. */
 export function updateMachine(overview) {
   if (!openPeer()) return;
-  const machine = shown.machine = overview.machines.get(openPeer()) ?? shown.machine;
+  if (!overview.machines.has(openPeer())) return open(shown.machine.label, h("p", { role: "alert" }, "This machine is no longer in the cluster."));
+  const machine = shown.machine = overview.machines.get(openPeer());
   const usage = usageOf(machine), [state, resources, details, conditions] = shown.parts, pairs = facts(machine, overview);
   shown.replace.hidden = !machine.successor;
   Object.assign(state, { className: "state" }).dataset.tone = toneOf(machine);

@@ -3,7 +3,7 @@ import { showActivities } from "./activities.js";
 import { follow, throttle } from "./api.js";
 import { showApplications } from "./applications.js";
 import { showBackups } from "./backups.js";
-import { SIGN_IN, lastUpdate, setLink } from "./connection.js";
+import { SIGN_IN, hasContact, lastUpdate, setLink } from "./connection.js";
 import { showDetails } from "./details.js";
 import { Diagram } from "./diagram.js";
 import { askToken, close } from "./dialog.js";
@@ -46,7 +46,7 @@ function onEvent(changed, isFirst) {
   refreshRuns(isFirst);
   showRollout(overview);
   refreshUsage();
-  showApplications(overview);
+  showApplications(overview, () => hasContact() && showSummary(overview.verdict, overview.todo, overview));
   showLosses(overview);
   showBackups(overview);
   showNetwork(overview);

@@ -48,7 +48,7 @@ export function openPhone() {
   const via = h("select", null, hosts.map(({ peer, label }) => h("option", { value: peer }, label)),
     overview.figures.networks.vpn && h("option", { value: "" }, "this bridge, until it exits"));
   const allow = h("input", { required: true, value: "default", autocomplete: "off", autocapitalize: "none",
-    pattern: "[a-z0-9.:,\\/ \\[\\]\\-]+", title: "Rules separated by spaces" }); // no quotes, because the rules become part of a shell command
+    pattern: "(?! *$)[a-z0-9.:,\\/ \\[\\]\\-]+", title: "At least one rule. Separate rules by spaces" }); // no quotes, because the rules become part of a shell command
   const fields = [h("label", null, "Name", name), h("label", null, "May reach", allow),
     hint("“default” is ping, DNS, HTTP, HTTPS and NodePorts on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
     hosts.length > 0 && h("label", null, "Admitted by", via)];

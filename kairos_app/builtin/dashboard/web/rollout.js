@@ -7,7 +7,7 @@ import { joinNames, sentence, shellCommand } from "./format.js";
 
 const INTERVAL = 2000; // ms between two requests
 const SHOWN = 12; // machines that the panel names
-const TONES = { running: "forming", paused: "note", halted: "wrong", complete: "well", incomplete: "note", aborted: "plain" };
+const TONES = { running: "forming", paused: "note", halted: "wrong", waiting: "note", complete: "well", incomplete: "note", aborted: "plain" };
 const STEP_TONES = { failed: "wrong", reverting: "wrong", draining: "forming", applying: "forming", done: "well" };
 const URGENCY = ["wrong", "forming", "plain", "well"];
 const EFFECTS = {
@@ -18,7 +18,10 @@ const EFFECTS = {
 let current = null, hasVersions = false, mayUpgrade = false;
 let dismissed = null; // IDs of the rollouts that had ended when the page was opened, or that the user has dismissed
 
-const hasEnded = ({ status }) => status === "complete" || status === "aborted";
+/** A complete rollout still changes its offline machines when they return, unless it is aborted. */
+const isWaiting = ({ pending }) => pending.length > 0;
+const isOpen = ({ status }) => status !== "complete" && status !== "aborted";
+const hasEnded = (rollout) => !isOpen(rollout) && !isWaiting(rollout);
 
 const showUpgrade = () => { $("do-upgrade").hidden = !(hasVersions && mayUpgrade); };
 
@@ -35,7 +38,8 @@ const refresh = throttle(INTERVAL, async () => {
   dismissed ??= new Set(rollouts.filter(hasEnded).map((each) => each.id));
   hasVersions = Boolean(answer?.machines?.some((machine) => machine.kubernetes));
   showUpgrade();
-  show(rollouts.findLast((each) => each.status === "running") ?? rollouts.findLast((each) => !hasEnded(each)) ?? rollouts.findLast((each) => !dismissed.has(each.id)));
+  show(rollouts.findLast((each) => each.status === "running") ?? rollouts.findLast(isOpen)
+    ?? rollouts.findLast(isWaiting) ?? rollouts.findLast((each) => !dismissed.has(each.id)));
 });
 
 function show(rollout) {
@@ -43,16 +47,20 @@ function show(rollout) {
   $("rollout").hidden = !rollout;
   if (!rollout) return;
   const { title, status, message, machines } = rollout, done = machines.filter((each) => each.step === "done").length;
-  const word = status === "complete" && done < machines.length ? "incomplete" : status; // it leaves out offline machines
+  const word = isWaiting(rollout) ? "waiting" : status === "complete" && rollout.missed ? "incomplete" : status;
+  const total = machines.length + rollout.missed;
   $("rollout").dataset.tone = TONES[word];
   setText($("rollout-title"), title);
   setText($("rollout-status"), word);
-  setText($("rollout-count"), `${done} of ${machines.length} done`);
+  setText($("rollout-count"), total ? `${done} of ${total} done` : "its machines were removed");
   setText($("rollout-message"), status === "paused" ? "" : sentence(message, machines));
-  Object.assign($("rollout-progress"), { max: machines.length || 1, value: done });
+  Object.assign($("rollout-progress"), { max: total || 1, value: done });
   render($("rollout-machines"), machines, () => listSteps(machines));
   setText($("do-rollout"), hasEnded(rollout) ? "Dismiss" : status === "running" ? "Pause…" : "Resume…"); // one button, so that it keeps the focus
-  keepFocus(() => { $("do-abort").hidden = hasEnded(rollout); });
+  keepFocus(() => {
+    $("do-rollout").hidden = isWaiting(rollout);
+    $("do-abort").hidden = hasEnded(rollout);
+  });
 }
 
 /** Lists the machines in the order of their turns. A long list keeps those that have failed or are changing. */
@@ -64,9 +72,10 @@ function listSteps(machines) {
 }
 
 function control(verb) {
+  const effect = isWaiting(current) ? `Offline machines do not make the change when they return: ${joinNames(current.pending)}.` : EFFECTS[verb];
   const { id, kind, title } = current, label = `${verb[0].toUpperCase()}${verb.slice(1)}`;
   perform(() => ({
-    name: `${verb}-rollout`, values: { kind }, title: `${label} “${title}”`, effect: EFFECTS[verb], label: `${label} the rollout`, isDangerous: verb === "abort",
+    name: `${verb}-rollout`, values: { kind }, title: `${label} “${title}”`, effect, label: `${label} the rollout`, isDangerous: verb === "abort",
     command: shellCommand("kairos", "rollout", verb, kind), onEnd: () => refresh(true),
     obstacle: (current?.id !== id || hasEnded(current)) && "The plan has changed, so nothing was done: this rollout has ended.",
   }));

@@ -49,7 +49,7 @@ export const refreshRuns = throttle(INTERVAL, async () => {
 });
 
 export function showRuns() {
-  const all = [...runs.values()], shown = all.map((run) => ({ run, ...describe(run) }));
+  const all = [...runs.values()], shown = all.toReversed().map((run) => ({ run, ...describe(run) }));
   sessionStorage.setItem("runs", JSON.stringify(all));
   keepFocus(() => render($("notice"), shown, () => shown.map(({ run, tone, word, detail }) => h("p", { "data-tone": tone },
     h("b", null, `${run.title}: ${word}`), detail && h("span", null, detail),

@@ -1,6 +1,6 @@
 // Shows the health summary (also in the tab's title and icon), the suggested fixes, and the four layers.
 import { advice } from "./advice.js";
-import { DOWN_FACT } from "./applications.js";
+import { namesOfDown } from "./applications.js";
 import { $, copyable, h, keepFocus, render, setText, unbroken } from "./dom.js";
 import { formingProgress, isMaster, joinNames, sentence } from "./format.js";
 import { listVisitors } from "./machine-actions.js";
@@ -20,8 +20,10 @@ export function showSummary({ mood, headline, detail }, todo, overview) {
   const masters = machines.filter((machine) => isMaster(machine) && machine.alive).map((machine) => machine.label);
   const text = write(headline).replace(/\.$/, ""), visitors = overview?.visitors;
   // The summary is about the machines, but a glance at the tab must not suggest that all is well.
-  const down = (mood === "well" || mood === "forming") && overview.job_facts.find(([label]) => label === DOWN_FACT)?.[1];
-  const sign = down ? "wrong" : mood, title = `${SIGNS[sign]} ${down ? `Down: ${down}` : text} · ${network}`;
+  const down = mood !== "lost" && namesOfDown(overview), isOnlyProblem = down && mood !== "wrong";
+  const sign = down ? "wrong" : mood, title = `${SIGNS[sign]} ${isOnlyProblem ? `Down: ${down}` : text} · ${network}`;
+  $("down").hidden = !down;
+  if (down) setText($("down-link"), `Down: ${down}`);
   document.documentElement.dataset.mood = mood;
   $("headline").classList.toggle("long", text.length > LONG);
   render($("verdict"), text, () => unbroken(text));

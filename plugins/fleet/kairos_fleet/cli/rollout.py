@@ -28,7 +28,7 @@ from kairos_fleet.definition.record import KUBERNETES
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
-from kairos_fleet.rollout.summary import Status, Summary, halt_advice, step_name
+from kairos_fleet.rollout.summary import Status, Summary, halt_advice, pending_advice, step_name
 from kairos_sdk.errors import OperationError
 from kairos_sdk.text import format_age
 
@@ -69,7 +69,8 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool, timeou
     if as_json:
         client.watch_as_json(order, timeout)
         return
-    click.echo(f"{summary.title} (started {format_age(time.time() - summary.time)}): {summary.status}")
+    state = "waiting" if summary.pending else summary.status
+    click.echo(f"{summary.title} (started {format_age(time.time() - summary.time)}): {state}")
     if watch:
         client.watch(order, timeout)
         return
@@ -77,6 +78,8 @@ def status(kind: str | None, watch: bool, api: str | None, as_json: bool, timeou
         click.echo(summary.message)
     if summary.status is Status.HALTED:
         click.echo(halt_advice(summary))
+    if summary.pending and order.mode is Mode.RUNNING:
+        click.echo(pending_advice(summary))
     if summary.skip_command:
         click.echo(f"If it stays offline, go on without it: {summary.skip_command}")
     rows = [(row["name"], step_name(order, row["step"]), row["reason"]) for row in summary.machines]
@@ -125,7 +128,7 @@ def resume(  # noqa: PLR0913 - one parameter for each option
     To continue an aborted rollout, give its KIND.
     """
     client = RolloutClient(ApiClient(api))
-    order, summary = _select(client, kind)
+    order, summary = _select(client, kind, prefers_pending=True)
     if order.mode is Mode.ABORTED and kind is None:
         raise _aborted(order)
     machines = [client.find(name) for name in skip]
@@ -197,8 +200,8 @@ def _require_only_workers(client: RolloutClient, order: Order, summary: Summary,
 
 
 def _set_mode(client: RolloutClient, kind: str | None, mode: Mode) -> None:
-    order, summary = _select(client, kind)
-    if summary.status not in _OPEN and kind is None:
+    order, summary = _select(client, kind, prefers_pending=True)
+    if summary.status not in _OPEN and not summary.pending and kind is None:
         raise OperationError(f"no rollout is in progress; the last one, '{order.title}', is {summary.status}")
     if order.mode is Mode.ABORTED and mode is Mode.PAUSED:
         raise _aborted(order)
@@ -212,7 +215,8 @@ def _aborted(order: Order) -> OperationError:
     )
 
 
-def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
+def _select(client: RolloutClient, kind: str | None, *, prefers_pending: bool = False) -> tuple[Order, Summary]:
+    """A rollout may wait for an offline machine for months. It must not take the place of the last one in an undo."""
     orders = client.orders()
     found = [each for each in client.summaries() if kind in (None, each.kind) and each.kind in orders]
     if not found and kind not in (None, *_KINDS):
@@ -220,5 +224,5 @@ def _select(client: RolloutClient, kind: str | None) -> tuple[Order, Summary]:
     if not found:
         what = f"rollout of the kind {kind!a}" if kind else "rollout"
         raise OperationError(f"there has been no {what} in this cluster")
-    summary = max(found, key=lambda each: (each.status in _OPEN, each.time))
+    summary = max(found, key=lambda each: (each.status in _OPEN, prefers_pending and bool(each.pending), each.time))
     return orders[summary.kind], summary

@@ -13,6 +13,7 @@ from kairos_core.interfaces.cluster_settings import SettingScope
 from kairos_fleet.definition.copies import ExpectedCopy, read_copies
 from kairos_fleet.definition.kubernetes_target import Target
 from kairos_fleet.messages import number
+from kairos_fleet.rollout.order import KEY_LENGTH
 from kairos_fleet.rollout.state import MAX_KINDS, MAX_REASON
 from kairos_sdk.blobs.store import Blob
 from kairos_sdk.text import clean
@@ -32,19 +33,27 @@ MAX_NAME = 60
 MAX_SHOWN = 100
 """Characters of its value, as the definition shows it."""
 
+MAX_BEHIND = 32
+"""Machines that an outcome lists as behind. More of them are shown only until their own ledger entries expire."""
+
 INVALID = (KeyError, TypeError, ValueError, AttributeError, ProtocolError)
 """The errors with which a value in the wrong format fails to parse."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Outcome:
-    """How a rollout has ended. With `is_adopted`, it has changed the definition. `halt` says why `attempt` halted."""
+    """How a rollout has ended. With `is_adopted`, it has changed the definition. `halt` says why `attempt` halted.
+
+    `behind` has the keys of the machines that were offline when it completed, and have not made its change since.
+    It is None if they are too many, or unknown.
+    """
 
     id: str
     time: int
     is_adopted: bool = False
     attempt: int = 0
     halt: str = ""
+    behind: tuple[str, ...] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,7 +113,8 @@ class Definition:
         fields = self.to_json()
         # All agents must break a tie in the same way, so this text must not change.
         copies = json.dumps(fields.pop("copies"), sort_keys=True) if "copies" in fields else ""
-        return self.generation, self.number, json.dumps(fields, sort_keys=True) + copies
+        behind = json.dumps([each.pop("behind") for _, each in sorted(fields["outcomes"].items())])
+        return self.generation, self.number, json.dumps(fields, sort_keys=True) + copies + behind
 
     def to_json(self) -> dict[str, Any]:
         """Return the definition in JSON types."""
@@ -153,10 +163,12 @@ def read_shared(value: Any) -> dict[str, Shared]:
 
 
 def _outcome(value: Any) -> Outcome:
+    behind = value.get("behind")
     return Outcome(
         id=clean(value["id"]),
         time=number(value, "time"),
         is_adopted=value["is_adopted"] is True,
         attempt=number(value, "attempt"),
         halt=clean(value["halt"], MAX_REASON),
+        behind=None if behind is None else tuple(clean(key, KEY_LENGTH) for key in behind[:MAX_BEHIND]),
     )

@@ -14,11 +14,11 @@ from typing import Any
 from kairos_core.version import release_order
 from kairos_fleet.definition.differences import Report
 from kairos_fleet.definition.kubernetes_target import Target, minor_of
-from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition, Outcome
-from kairos_fleet.rollout.order import Mode, Order
+from kairos_fleet.definition.record import KUBERNETES, MAX_BEHIND, SETTINGS, Definition, Outcome
+from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.state import Progress, Step
 from kairos_fleet.rollout.summary import summarize
-from kairos_fleet.rollout.view import View, halt_reason
+from kairos_fleet.rollout.view import View, departed, halt_reason, unchanged
 
 MAX_HALT = 400
 """Characters of the reason for a halt. There is one for each kind of rollout."""
@@ -28,6 +28,7 @@ def in_force(definition: Definition, view: View) -> View:
     """Return the view without the orders that are history, and with the outcomes that the definition records."""
     orders = {}
     halts = {}
+    behind = {}
     for kind, order in view.orders.items():
         outcome = _outcome_of(definition, order)
         if outcome is None:
@@ -36,10 +37,12 @@ def in_force(definition: Definition, view: View) -> View:
             continue
         if outcome.halt:
             halts[kind] = Progress(order.id, outcome.attempt, Step.FAILED, outcome.halt)
+        if outcome.behind is not None:
+            behind[kind] = outcome.behind
         release = definition.kubernetes
         if not (outcome.is_adopted and kind == KUBERNETES and release and release.version != order.target["version"]):
             orders[kind] = replace(order, has_completed=True) if outcome.is_adopted else order
-    return replace(view, orders=orders, halts=halts)
+    return replace(view, orders=orders, halts=halts, behind=behind)
 
 
 def with_outcomes(definition: Definition, view: View) -> Definition:
@@ -55,7 +58,11 @@ def with_outcomes(definition: Definition, view: View) -> Definition:
             outcome = replace(outcome, halt=halt, attempt=order.attempt if halt else 0)
         if not outcome.is_adopted and _is_complete(current, order):
             definition = _adopted(definition, order)
-        elif outcome.halt or outcome.is_adopted:
+            outcome = definition.outcomes[kind]
+        if outcome.is_adopted:
+            behind = sorted((*map(key_of, unchanged(current, order)), *departed(current, order)))
+            outcome = replace(outcome, behind=tuple(behind) if len(behind) <= MAX_BEHIND else None)
+        if outcome.halt or outcome.is_adopted:
             definition = replace(definition, outcomes={**definition.outcomes, kind: outcome})
     return definition
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterator
 
+from kairos_core import PeerId
 from kairos_core.interfaces.job import Activity, ActivityState
-from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.order import Mode, Order
 from kairos_fleet.rollout.summary import Status, summarize
-from kairos_fleet.rollout.view import View, changing, current_turn, remaining, without_skipped_masters
+from kairos_fleet.rollout.view import View, changing, current_turn, remaining, unchanged, without_skipped_masters
 
 KIND = "rollout"
 
@@ -19,12 +20,11 @@ def follow_command(kind: str) -> str:
 
 
 def rollout_activities(view: View) -> Iterator[Activity]:
-    """Yield each rollout that is not complete. An aborted one is listed until its last machines have finished."""
+    """Yield each rollout that may still change a machine, also one that waits only for offline machines."""
     for order in view.orders.values():
         summary = summarize(view, order)
         is_aborted = summary.status is Status.ABORTED
-        machines = changing(view, order) if is_aborted else view.planned(order)
-        if summary.status is Status.COMPLETE or not machines:
+        if not (machines := _machines(view, order, summary.status)):
             continue
         kind = shlex.quote(order.kind)
         yield Activity(
@@ -38,7 +38,15 @@ def rollout_activities(view: View) -> Iterator[Activity]:
         )
 
 
+def _machines(view: View, order: Order, status: Status) -> list[PeerId]:
+    if status is Status.ABORTED:
+        return changing(view, order)
+    return unchanged(view, order) if status is Status.COMPLETE else view.planned(order)
+
+
 def _state(view: View, order: Order, status: Status) -> ActivityState:
+    if status is Status.COMPLETE:
+        return ActivityState.PAUSED if order.mode is Mode.PAUSED else ActivityState.WAITING
     if status is Status.PAUSED:
         return ActivityState.PAUSED
     if status is Status.HALTED:

@@ -144,13 +144,17 @@ class Rollouts:
         """Like `view`, but with all signed orders."""
         me = self._host.me
         cluster = self._host.cluster
-        nodes = {peer for peer, entry in self._host.cluster_entries("peers").items() if entry.get("kind") == "node"}
-        members = [each for each in self._host.cluster_members() if each.peer in nodes]
+        entries = self._host.cluster_entries("peers")
+        nodes = {peer for peer, entry in entries.items() if entry.get("kind") == "node"}
+        everyone = self._host.cluster_members()
+        members = [each for each in everyone if each.peer in nodes]
+        away = (each for each in everyone if each.peer not in entries and each.peer != me.peer)
         names = {each.peer: safe_name(each.name, each.peer) for each in members}
         return View(
             me=me.peer,
             orders=self.orders(),
             names=names,
+            away={each.peer: safe_name(each.name, each.peer) for each in away},
             alive=frozenset(each.peer for each in members if each.alive),
             masters=cluster.masters if cluster else frozenset(),
             states={peer: state for peer, state in self._states().items() if peer in names},

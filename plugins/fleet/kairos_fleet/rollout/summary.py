@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -15,8 +15,10 @@ from kairos_fleet.rollout.view import (
     View,
     changing,
     current_turn,
+    departed,
     halt_reason,
     remaining,
+    unchanged,
     unprepared,
     without_skipped_masters,
 )
@@ -44,6 +46,8 @@ class Summary:
     `has_completed` stays True if the operator aborts a complete rollout. `can_undo` is True if an undo is possible.
     It `is_waiting` for a master or a backup if its `message` explains a delay that no machine's step shows.
     `skip_command` ends the wait for a worker that is offline in its turn, which is normal for some minutes.
+    `pending` names the offline machines that a complete rollout still changes when they return. `missed` counts
+    those that were removed instead.
     """
 
     kind: str
@@ -58,6 +62,8 @@ class Summary:
     can_undo: bool = False
     is_waiting: bool = False
     skip_command: str = ""
+    pending: list[str] = field(default_factory=list)
+    missed: int = 0
 
 
 class _State(NamedTuple):
@@ -88,6 +94,11 @@ def halt_advice(summary: Summary) -> str:
     return f"{retry[0].upper()}{retry[1:]}. {exit_advice(summary)}"
 
 
+def pending_advice(summary: Summary) -> str:
+    """Return the sentences that a command prints about a rollout that waits for offline machines."""
+    return f"Each takes its turn when it returns. To cancel that: kairos rollout abort {summary.kind}"
+
+
 def step_name(order: Order, step: str) -> str:
     """Return a machine's step for people."""
     return (verb_for(order) or step) if step == Step.APPLYING else step
@@ -111,7 +122,8 @@ def summarize(view: View, order: Order) -> Summary:
     """Describe one rollout."""
     turn = current_turn(view, order)
     late = sorted(peer for peer in view.names if order.applies_to(peer) and view.progress(peer, order))
-    rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *late))]
+    behind = unchanged(view, order)
+    rows = [_row(view, order, peer, turn) for peer in dict.fromkeys((*view.planned(order), *behind, *late))]
     status, message, is_waiting, skip_command = _status(view, order, turn)
     is_done = all(view.step(peer, order) is Step.DONE for peer in view.planned(order))
     return Summary(
@@ -127,6 +139,8 @@ def summarize(view: View, order: Order) -> Summary:
         can_undo=order.previous not in (None, order.target),
         is_waiting=is_waiting,
         skip_command=skip_command,
+        pending=list(map(view.name, behind)) if status is Status.COMPLETE else [],
+        missed=len(departed(view, order)),
     )
 
 
@@ -200,8 +214,13 @@ def _status(view: View, order: Order, turn: Turn | None) -> _State:
 def _final_status(view: View, order: Order) -> _State:
     if cordon := next((each for each in _failed_uncordons(view) if each.id == order.id), None):
         return _State(Status.RUNNING, f"waiting for a new attempt, because {cordon.reason}", is_waiting=True)
-    offline = [peer for peer in view.planned(order) if view.step(peer, order) is not Step.DONE]
-    return _State(Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}" if offline else "")
+    if offline := unchanged(view, order):
+        return _State(Status.COMPLETE, f"offline, and so not changed yet: {list_names(view, offline)}")
+    if not (missed := len(departed(view, order))):
+        return _State(Status.COMPLETE, "")
+    has_never_run = missed == len(order.positions) and not order.is_lasting
+    message = "1 machine was removed before its turn" if missed == 1 else f"{missed} were removed before their turns"
+    return _State(Status.ABORTED if has_never_run else Status.COMPLETE, message)
 
 
 _ACTIVITY = {

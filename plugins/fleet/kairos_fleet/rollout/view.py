@@ -19,7 +19,8 @@ class View:
     `masters` comes from the election and signed orders, so a worker cannot add itself. `is_ready` describes Kubernetes
     on this machine, and `is_down` is True once it has not been ready for some time. `has_cordons` is True if this
     master has seen a node that a rollout has cordoned. `wants_local_turn` is True while this master wants to restart
-    Kubernetes without an order. `halts` are those that the cluster's definition records, by kind.
+    Kubernetes without an order. `away` has the names of the machines whose ledger entries have expired. `halts` and
+    `behind` are what the cluster's definition records, by kind: see `Outcome`.
     """
 
     me: PeerId
@@ -32,11 +33,13 @@ class View:
     is_down: bool = False
     has_cordons: bool = False
     wants_local_turn: bool = False
+    away: Mapping[PeerId, str] = field(default_factory=dict)
     halts: Mapping[str, Progress] = field(default_factory=dict)
+    behind: Mapping[str, Sequence[str]] = field(default_factory=dict)
 
     def name(self, peer: PeerId) -> str:
         """Return a machine's name for messages."""
-        return self.names.get(peer) or peer.short
+        return self.names.get(peer) or self.away.get(peer) or peer.short
 
     def progress(self, peer: PeerId, order: Order) -> Progress | None:
         """Return a machine's progress in the current attempt of a rollout, or None if it has reported none."""
@@ -124,6 +127,26 @@ def remaining(view: View, order: Order) -> list[PeerId]:
     if order.has_completed:  # the report of a master that is off expires after a day
         machines = [peer for peer in machines if peer in view.alive or peer in view.states]
     return [peer for peer in dict.fromkeys(machines) if view.step(peer, order) is not Step.DONE]
+
+
+def unchanged(view: View, order: Order) -> list[PeerId]:
+    """Return the machines of a rollout's plan that have not made its change, however long they have been offline.
+
+    The progress of an offline machine expires, so for a complete rollout only the definition can tell.
+    """
+    machines = [*view.planned(order), *sorted(filter(order.is_planned, view.away))]
+    if order.kind in view.behind:
+        machines = [peer for peer in machines if key_of(peer) in view.behind[order.kind]]
+    elif order.has_completed:
+        machines = view.planned(order)
+    return [peer for peer in machines if view.step(peer, order) is not Step.DONE]
+
+
+def departed(view: View, order: Order) -> list[str]:
+    """Return the keys of the machines that have left the cluster while a complete rollout waited for them."""
+    behind = [key for key in view.behind.get(order.kind, ()) if key in order.positions]
+    members = {key_of(peer) for peer in (*view.names, *view.away)} if behind else ()
+    return [key for key in behind if key not in members]
 
 
 def unprepared(view: View, order: Order) -> list[PeerId]:

@@ -38,7 +38,8 @@ def describe_volumes(loss: Loss) -> None:
             claim = volume["claim"]
             newest = origins.newest([each for each in found.get(claim, ()) if each.record.uid == volume["uid"]])
             if claim in saved:
-                print_line(f"The volume {claim} is backed up first. {_with_backup(volume, loss)}")
+                risk = "" if newest else " It has no other backup, so it is LOST if this one fails."
+                print_line(f"The volume {claim} is backed up first. {_with_backup(volume, loss)}{risk}")
             elif newest:
                 print_line(f"The newest backup of {claim} is {origins.describe(newest)}. {_with_backup(volume, loss)}")
             else:
@@ -65,4 +66,4 @@ def _without_backup(volume: Document, loss: Loss, *, is_outside: bool) -> str:
     if is_outside:
         restore = f"kairos volume restore {claim} --from DESTINATION"
         return f"The volume {claim} has a backup only outside the cluster. Its pods cannot start until: {restore}"
-    return f"The volume {claim} has NO backup on another online machine. {_LEFT}"
+    return f"The volume {claim} will be LOST: it has NO backup on another online machine. {_LEFT}"
