@@ -23,6 +23,7 @@ SHA-256 of each file. `index.content.backups` lists the backups, newest first, w
 
 from __future__ import annotations
 
+import asyncio
 import hmac
 import json
 import os
@@ -171,7 +172,8 @@ async def read_index(store: Store, cluster_uid: str, kind: str, keys: IndexKey |
     """Find the newest valid index, with a writer's key or with private operator keys. Raises OperationError."""
     refused: list[str] = []
     for name in (await _names(store, cluster_uid, kind))[:MAX_REFUSED]:
-        if index := decode_index(await store.read(name, MAX_SIZE) or b"", name, keys):
+        data = await store.read(name, MAX_SIZE) or b""
+        if index := await asyncio.to_thread(decode_index, data, name, keys):
             return IndexSearch(index, tuple(refused))
         refused.append(name)
     return IndexSearch(None, tuple(refused))
@@ -191,8 +193,8 @@ async def write_index(store: Store, index: Index, key: IndexKey, previous: Index
     later = sorted((each for each in taken if each > name), reverse=True)
     if len(later) >= MAX_REFUSED:  # no search would reach the new index
         raise OperationError(_too_many(later[-1]))
-    data = encode_index(index, number, key)
-    written = decode_index(data, name, key)
+    data = await asyncio.to_thread(encode_index, index, number, key)
+    written = await asyncio.to_thread(decode_index, data, name, key)
     if written is None:
         raise OperationError(f"the index names a file outside {cluster_directory(index.cluster_uid)}")
     if len(data) > MAX_SIZE:

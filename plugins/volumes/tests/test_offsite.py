@@ -452,3 +452,20 @@ async def test_only_the_copy_of_a_cluster_without_internet_has_restic(world, mon
     await world.back_up(b"data")
     await world.copy()
     assert (b"restic" in await asyncio.to_thread(read_back, world.nas)) == is_offline
+
+
+async def test_a_volume_with_many_backups_has_its_expired_files_freed_once_a_day(world, monkeypatch):
+    monkeypatch.setattr(copying, "MAX_HOURLY_READS", 0)
+    world.site.now += DAY - world.site.now % DAY
+    await world.back_up(b"replaced")
+    await world.copy()
+    world.store.archived = (".list",)  # so each download of a list shows
+    await world.back_up(b"kept")
+    assert not (await world.copy()).unreadable
+    await world.replace_often()
+    assert b"replaced" in world.packs()
+
+    world.store.archived = ()
+    world.site.now += DAY
+    await world.replace_often()
+    assert b"replaced" not in world.packs()

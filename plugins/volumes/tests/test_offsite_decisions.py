@@ -1,6 +1,8 @@
 """The retention of the copy outside the cluster, and its findings."""
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.offsite.contents import Copied, deletable, is_forgotten, kept_backups
 from kairos_volumes.offsite.report import LATE, findings_of, last_run, offsite_findings
@@ -50,6 +52,22 @@ def test_wrong_clocks_do_not_change_which_backups_existed_at_a_time():
         records.append(Record.from_json(record.to_json()))
     assert [each.date for each in records] == clocks
     assert [taken_by(records, NOW - age)[0] for age in (250, 150, 0)] == records[::2]
+
+
+@given(
+    st.lists(st.tuples(st.integers(1, 2), st.integers(1, 20), st.booleans()), min_size=1, max_size=8),
+    st.sets(st.integers(0, 21), max_size=4),
+)
+def test_each_moment_keeps_the_newest_and_the_last_good_backup_of_its_time(taken, moments):
+    records = [
+        signed_record(node, time=100 + number, clock=clock, missing="" if is_good else "a file")
+        for number, (node, clock, is_good) in enumerate(taken)
+    ]
+    backups = [Copied(each, NOW) for each in reversed(records)]
+    expected = {each.record for each in kept_backups(backups, (), RetentionSettings())}
+    for earlier in (taken_by(records, moment) for moment in moments):
+        expected.update(earlier[:1], [each for each in earlier if each.is_good][:1])
+    assert {each.record for each in kept_backups(backups, (), RetentionSettings(), moments)} == expected
 
 
 def test_a_backup_is_forgotten_by_its_date_after_a_clock_that_was_ahead_but_not_behind():

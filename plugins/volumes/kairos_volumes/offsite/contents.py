@@ -7,16 +7,17 @@ cluster-UID/indexes/volumes/NUMBER.json           names every file of the comple
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from bisect import bisect_right, insort
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, NamedTuple
 
-from kairos_core import ProtocolError
+from kairos_core import PeerId, ProtocolError
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, cluster_directory
 from kairos_sdk.offsite.retention import retained
 from kairos_sdk.retention import RetentionSettings
-from kairos_volumes.catalog.backups import taken_by
 from kairos_volumes.catalog.layout import rank, repository_of
 from kairos_volumes.holding.retention import are_before
 from kairos_volumes.offsite.report import LATE
@@ -118,12 +119,33 @@ def kept_backups(
     for line in lines.values():
         kept.update(retained(line, lambda each: each.time, retention))
         records = [each.record for each in line]
-        for candidates in (records, *(taken_by(records, moment) for moment in moments)):
-            names = _needed_for_restore(candidates)
-            kept.update(each for each in line if each.record.id in names)
+        names = _needed_for_restore(records).union(*map(_needed_for_restore, _candidates_at(records, moments)))
+        kept.update(each for each in line if each.record.id in names)
     # The claims of a pod are restored from one freeze, even if the copy of one of them has failed since.
     freezes = {_freeze(each.record) for each in kept if each.record.group}
     return [each for each in backups if each in kept or _freeze(each.record) in freezes]
+
+
+def _candidates_at(records: Sequence[Record], moments: Collection[int]) -> Iterator[list[Record]]:
+    """For each moment, yield those of `taken_by` that a restore may choose: each node's last backup, and last good one.
+
+    The newest comes first. One pass serves all moments, because a year has hundreds of both.
+    """
+    by_time = attrgetter("time")
+    dated = sorted(records, key=lambda each: (each.date, each.time))
+    counts = {bisect_right(dated, moment, key=attrgetter("date")) for moment in moments}
+    last: dict[PeerId, Record] = {}
+    good: dict[PeerId, list[Record]] = {}
+    for count, record in enumerate(dated, 1):
+        last[record.author] = record
+        if record.is_good:
+            insort(good.setdefault(record.author, []), record, key=by_time)
+        if count in counts:
+            candidates = list(last.values())
+            for author, found in good.items():
+                if end := bisect_right(found, last[author].time, key=by_time):
+                    candidates.append(found[end - 1])
+            yield sorted(candidates, key=lambda each: (-each.time, each.date))
 
 
 def _needed_for_restore(newest_first: Sequence[Record]) -> set[str]:
