@@ -46,6 +46,11 @@ def warn_of_activities(
         click.echo("\n".join(format_activities(found, status)), err=True)
 
 
+def leaving_machines(status: StatusDocument) -> set[str]:
+    """Return the peer IDs of the machines that are being removed. Their copies must not count in a plan."""
+    return {peer for each in status["activities"] if each["kind"] == "removal" for peer in each["machines"]}
+
+
 def format_activities(activities: Sequence[ActivityDocument], status: StatusDocument) -> Iterator[str]:
     """Yield indented lines for some activities of a status. All text is escaped."""
     machines = {each["peer"]: each for each in status["machines"]}

@@ -97,7 +97,8 @@ async def test_a_removal_waits_only_while_a_master_is_fetching_and_names_what_is
     answers = {"backups": {"backups": [_document(each) for each in await boss.backups.listing()]}}
     answers["ledger"] = {"heir": {"fetching": True}}
     heir = {"peer": "heir", "alive": True, "engine": "ready", "role": "master"}
-    client = SimpleNamespace(get=lambda route, *_: answers[route], status=lambda: {"machines": [heir]})
+    status = {"machines": [heir], "activities": []}
+    client = SimpleNamespace(get=lambda route, *_: answers[route], status=lambda: status)
     loss = Loss(api=None, peer=str(boss.peer), will_save=True)
     ids = f"{new.id}, {old.id} (the last of 1.0)"
     assert next(lost_backups.describe_backups(client, loss)).endswith(f"only it holds: {ids}")
@@ -110,6 +111,12 @@ async def test_a_removal_waits_only_while_a_master_is_fetching_and_names_what_is
     lost_backups.wait_for_master(client, loss)
 
     assert "earlier ones" not in " ".join(lost_backups.describe_backups(client, loss))
+    other = PeerId(bytes(32))
+    answers["backups"] = {"backups": [_document(Listed(new, (boss.peer, other), ("boss", "other")))]}
+    assert not list(lost_backups.describe_backups(client, loss))
+    status["activities"] = [{"kind": "removal", "machines": [str(other)]}]
+    assert "LOST" in next(lost_backups.describe_backups(client, loss))
+
     answers["backups"] = {"backups": [_document(Listed(new, ()))]}  # the machine is offline
     assert "It may have earlier ones too" in " ".join(lost_backups.describe_backups(client, loss))
 

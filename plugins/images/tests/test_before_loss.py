@@ -45,9 +45,22 @@ def test_the_plan_names_the_images_that_only_the_machine_holds(run):
     assert run([COPYING], HANDLER.plan).startswith("First, other machines get copies")
 
 
-@pytest.mark.parametrize("row", [COPIED, {**ALONE, "held_by": ["other"]}, {**ALONE, "state": "incomplete"}])
+@pytest.mark.parametrize("row", [{**ALONE, "held_by": ["other"]}, {**ALONE, "state": "incomplete"}])
 def test_the_plan_says_nothing_about_other_images(run, row):
     assert run([row], HANDLER.plan) == ""
+
+
+@pytest.mark.parametrize(
+    ("reply", "activities", "is_named"),
+    [({}, [], False), (None, [], True), ({}, [{"kind": "removal", "machines": ["other"]}], True)],
+)
+def test_another_holder_counts_only_if_it_answers_now_and_stays(monkeypatch, capsys, reply, activities, is_named):
+    answers = {("images",): [COPIED], ("machines", "other", "ping"): {"reply": reply}}
+    status = {"me": {"peer": "peer"}, "machines": [{"peer": "other", "alive": True}], "activities": activities}
+    client = SimpleNamespace(get=lambda *route: answers[route], status=lambda: status)
+    monkeypatch.setattr(before_loss, "ApiClient", lambda api: client)
+    assert error_of(HANDLER.plan) == ""
+    assert capsys.readouterr().out.endswith("offline or leaving: shop:1\n") == is_named
 
 
 def test_the_removal_waits_for_copies_but_not_for_an_announced_loss(run):

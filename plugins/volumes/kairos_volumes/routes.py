@@ -118,7 +118,7 @@ async def _hand_over(call: Call) -> Response:
     parts = parts_of(call.control.job(NAME))
     answer: Mapping[str, Any]
     if body.get("is_given_up") is True:  # the machine is not asked, because it may be stolen or hung
-        answer = {"state": "unreachable", "reason": "", "only": await parts.handover.held_only_by(peer)}
+        answer = {"state": "unreachable", "reason": "", **await parts.handover.last_copies_on(peer)}
     else:
         answer = await parts.handover.ask(peer, str(body.get("id")), is_trial=body.get("is_trial") is True)
     return json_response({**answer, "outside": sorted(current_claims(parts.host))})
@@ -264,7 +264,8 @@ ROUTES = (
             'Accepts `{"peer", "is_trial", "id"}`, and copies the backups that are stored on the machine '
             "`peer` to other machines. Repeat it while `state` is `working`. It returns the `claims` "
             'whose backups are `lost`, `short` of copies, or still `copying`. With `"is_given_up": true`, '
-            "the machine is not asked, and `only` lists the claims whose backups only it holds."
+            "the machine is not asked, and `only` lists the claims whose backups only it holds. "
+            "`unconfirmed` lists those whose other holders do not answer, or are leaving."
         ),
     ),
     Route(

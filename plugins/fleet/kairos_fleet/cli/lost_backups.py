@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 import click
 
 from kairos_app.api.client import ApiClient, NoAnswerError, NotFoundError
+from kairos_app.cli.activities import leaving_machines
 from kairos_app.cli.output import printable
 from kairos_app.cli.progress import Progress
 from kairos_core import ControlError, KairosError, PeerId
@@ -19,7 +21,7 @@ from kairos_fleet.client.backups import BackupClient
 
 def describe_backups(client: ApiClient, loss: Loss) -> Iterator[str]:
     """Yield the plan's lines, which have the ID of each backup that may be lost. Raises KairosError."""
-    backups = BackupClient(client).listing()
+    backups = _lasting_copies(client, loss)
     peer = PeerId.parse(loss.peer)
     if not (lost := [each for each in backups if goes_with(each, peer)]):
         return
@@ -36,6 +38,17 @@ def describe_backups(client: ApiClient, loss: Loss) -> Iterator[str]:
         yield "To keep one, first run: kairos backup download ID"
 
 
+def _lasting_copies(client: ApiClient, loss: Loss) -> list[Listed]:
+    """List the backups. Of those that the machine holds, the copies on other machines that are leaving do not count."""
+    peer = PeerId.parse(loss.peer)
+    backups = BackupClient(client).listing()
+    leaving = leaving_machines(client.status()) - {loss.peer}
+    return [
+        replace(each, copies=tuple(it for it in each.copies if str(it) not in leaving)) if peer in each.copies else each
+        for each in backups
+    ]
+
+
 def _again_or_without(loss: Loss) -> str:
     return f"Run this again. To remove it anyway, and lose those backups: {loss.forced_removal}"
 
@@ -48,7 +61,7 @@ def wait_for_master(client: ApiClient, loss: Loss) -> None:
     while True:
         try:
             is_fetching = _is_master_fetching(client, loss.peer)
-            backups = BackupClient(client).listing() if is_fetching or has_waited else []
+            backups = _lasting_copies(client, loss) if is_fetching or has_waited else []
         except KairosError as error:
             if not (has_waited or isinstance(error, NoAnswerError)):
                 return  # the agent lacks the plugin or its job, and the plan has said so

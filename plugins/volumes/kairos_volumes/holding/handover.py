@@ -71,20 +71,43 @@ class Handover:
                         return await self._parts.ask(director, request)
                 except (KairosError, TimeoutError) as error:
                     reason = str(error) or "it does not answer"
-        return {"state": "unreachable", "reason": reason, "only": await self.held_only_by(peer)}
+        return {"state": "unreachable", "reason": reason, **await self.last_copies_on(peer)}
 
-    async def held_only_by(self, peer: PeerId) -> list[str]:
-        """Return the claims whose only holder is a machine, by its own last word and by that of their nodes."""
+    async def last_copies_on(self, peer: PeerId) -> dict[str, list[str]]:
+        """Return the claims whose backups may be lost with a machine, without asking it.
+
+        It is the `only` holder by its own last word, or by that of their nodes. Of the `unconfirmed` ones, no other
+        holder both answers now and stays.
+        """
         if not self._host.cluster_entries(VOLUMES) and not self._host.cluster_entries(HOLDERS):
-            return []
+            return {"only": [], "unconfirmed": []}
         only = self._host.cluster_entries(HOLDERS).get(peer, {}).get("only")
         claims = {each for each in only if isinstance(each, str)} if isinstance(only, list) else set()
         members = {each.peer.short for each in self._host.cluster_members()}
+        held: dict[str, set[str]] = {}
         with suppress(KairosError, TimeoutError):
             async with asyncio.timeout(RELAY_TIME / 2):
                 volumes = await self._owners.volumes()
-            claims |= {claim for claim, each in volumes.items() if members.intersection(each.holders) == {peer.short}}
-        return sorted(filter(CLAIM.fullmatch, claims))
+            held = {claim: members & {*each.holders} for claim, each in volumes.items() if peer.short in each.holders}
+        claims |= {claim for claim, holders in held.items() if holders == {peer.short}}
+        named = set().union(*held.values())
+        others = [each for each in self._staying() if each.short in named and each != peer]
+        confirmed = set().union(*await asyncio.gather(*map(self._claims_on, others)))
+        return {
+            "only": sorted(filter(CLAIM.fullmatch, claims)),
+            "unconfirmed": sorted(filter(CLAIM.fullmatch, held.keys() - claims - confirmed)),
+        }
+
+    def _staying(self) -> list[PeerId]:
+        return [each.peer for each in self._host.cluster_members() if each.alive and not each.is_leaving]
+
+    async def _claims_on(self, holder: PeerId) -> set[str]:
+        """Return the claims of which a machine has a backup now, or none if it does not answer."""
+        with suppress(KairosError, TimeoutError):
+            async with asyncio.timeout(RELAY_TIME / 2):
+                latest = await ask_holder(self._parts, holder, "")
+            return {record.claim for record in (await asyncio.to_thread(_verified, latest.items)).values()}
+        return set()
 
     async def on_hand_over(self, caller: PeerId, request: Message) -> Message:
         [peer] = read_peers([request.get("peer")])
@@ -123,7 +146,8 @@ class Handover:
 
     async def _find(self, spreader: Spreader, peer: PeerId, claim: str, volume: Owned | None) -> Spread:
         holding = await ask_holder(self._parts, peer, claim)
-        peers = [each for each in candidates(self._parts, claim, volume) if each != peer]
+        staying = set(self._staying()) - {peer}
+        peers = [each for each in candidates(self._parts, claim, volume) if each in staying]
         spread = Spread(claim=claim, source=peer, digests=sorted(holding.intact), candidates=peers)
         await spreader.find(spread)
         return spread
@@ -138,7 +162,7 @@ class Handover:
         owner = next(
             (each.peer for each in self._host.cluster_members() if volume and str(each.peer) == volume.owner), None
         )
-        if spread.lacking() and owner and owner != spread.source and self._host.is_online(owner):
+        if spread.lacking() and owner and owner != spread.source and owner in self._staying():
             spread.holdings = {}  # a copy on the volume's own machine is better than none
             await spreader.ask(spread, owner)
             await spreader.fill(spread, vital, is_trial=is_trial)
