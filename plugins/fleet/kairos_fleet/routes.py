@@ -43,7 +43,8 @@ async def _create(call: Call) -> Response:
 
     async def create() -> str:
         is_manual = body.get("is_manual") is not False
-        return (await fleet.backups.request(body["after"], body["signature"], is_manual=is_manual)).id
+        accepts = body.get("accept") is True
+        return (await fleet.backups.request(body["after"], body["signature"], is_manual=is_manual, accepts=accepts)).id
 
     return json_response(await fleet.poll(f"create {body['operation']}", create))
 
@@ -310,7 +311,7 @@ ROUTES = (
         details=(
             'Accepts `{"operation": ID}`, with an ID of your choice, and answers within 5 s. While the '
             'answer is `{"done": false}`, send the same request again. The backup counts as one from '
-            '`kairos backup create`, unless the request has `"is_manual": false`.'
+            '`kairos backup create`, unless the request has `"is_manual": false`. `"accept": true` is its `--accept`.'
         ),
     ),
     Route("POST", "/api/v1/backups/{id}/fetch", _fetch, "Fetch a backup to this node", Document, Document),

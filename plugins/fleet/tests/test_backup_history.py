@@ -10,7 +10,7 @@ import pytest
 from kairos_fleet.backup import history, master
 from kairos_fleet.backup.history import NAME, NAMESPACE, History
 from kairos_fleet.backup.policy import retained
-from kairos_fleet.backup.record import Break, preferred_first
+from kairos_fleet.backup.record import Break
 from kairos_fleet.offsite.copy import Entry, kept_entries, possible_breaks
 
 from kairos_core.settings import SecretStr
@@ -86,16 +86,15 @@ async def test_a_master_whose_disk_has_gone_back_names_the_newer_backup_and_fetc
     monkeypatch.setattr(master, "FIRST_DELAY", 0)
     await boss.start()
     await network.until(lambda: commands(worker) and newer.id in boss.held())
-    assert commands(worker) == [f"kairos restore {newer.id}", "kairos backup create"]
-    assert preferred_first(await worker.backups.listing())[0].record.id == newer.id
+    assert commands(worker) == [f"kairos restore {newer.id}", "kairos backup create --accept"]
 
 
-async def test_only_a_manual_backup_after_the_report_accepts_a_lost_database(network, nodes, objects) -> None:
+async def test_only_an_accepting_backup_after_the_report_ends_a_break(network, nodes, objects) -> None:
     newer = Break.after(await back_up(network, nodes))
     await objects.lose()
+    assert (await back_up(network, nodes, accepts=True)).data_break == newer
     assert (await back_up(network, nodes, is_manual=True)).data_break == newer
-    assert (await back_up(network, nodes)).data_break == newer
-    accepting = await back_up(network, nodes, is_manual=True)
+    accepting = await back_up(network, nodes, accepts=True)
     assert (accepting.data_break, accepting.ended_break) == (None, newer)
     assert (await back_up(network, nodes)).data_break is None
     assert not commands(nodes[1])

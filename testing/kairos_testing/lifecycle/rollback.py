@@ -61,7 +61,7 @@ async def _decide_on_objects(world: World, master: Host, earlier: Contents) -> N
         await backups.restore(world, newer, master)
     else:
         world.model.contents = earlier
-        await backups.back_up(world)
+        await backups.back_up(world, "--accept")
 
 
 async def _until_named(world: World, command: str, names: Collection[str]) -> None:

@@ -63,9 +63,17 @@ class Announcements:
         """Parse a backup's signed metadata. Return None unless a current or former master of this cluster signed it."""
         with suppress(ProtocolError):
             record = Record.from_json(value)
-            if record.scope == self._scope and self._masters.trusts(record):
+            if self.is_of_cluster(record):
                 return record
         return None
+
+    def is_of_cluster(self, record: Record) -> bool:
+        """Return False for a backup of a stranger, or of a competing cluster, whose master may be one of ours now."""
+        cluster = self.cluster
+        listed_id = record.listed_in.partition("-")[2]
+        if cluster is not None and record.generation >= cluster.generation and listed_id not in ("", cluster.id):
+            return False
+        return record.scope == self._scope and self._masters.trusts(record)
 
     def is_master(self, peer: PeerId) -> bool:
         """Return True if the peer is a master now."""

@@ -100,12 +100,20 @@ class Backups:
         """Show in the status that a backup has passed `kairos backup test` on this master."""
         await self._master_duties().note_passed_test()
 
-    async def request(self, after: int, signature: str = "", *, is_manual: bool = True) -> Record:
+    async def request(
+        self, after: int, signature: str = "", *, is_manual: bool = True, accepts: bool = False
+    ) -> Record:
         """Ask a master for a backup, and wait for its copies; see `record.request_to_sign`. Raises OperationError."""
         seen = self.announcements
         me = self.host.me.peer
         seen.update()
-        request = {"request": "create", "after": after, "signature": signature, "is_manual": is_manual}
+        request = {
+            "request": "create",
+            "after": after,
+            "signature": signature,
+            "is_manual": is_manual,
+            "accept": accepts,
+        }
         problems = []
         for peer in sorted(self.host.online_masters(), key=lambda peer: (peer != me, peer not in seen.newest)):
             try:
@@ -127,7 +135,7 @@ class Backups:
         others = [peer for peer in named | seen.newest.keys() if peer != me and seen.is_reachable(peer)]
         asked = sorted(others, key=lambda peer: (peer not in named, not seen.is_master(peer), peer))[:MAX_ASKED]
         held = dict(zip(asked, await asyncio.gather(*map(self._records_of, asked)), strict=True))
-        held[me] = self.catalogue.held()
+        held[me] = self.holdings.held()
         copies: dict[Blob, dict[PeerId, Record]] = {record.blob: {} for record in seen.newest.values()}
         records = {record.blob: record for record in seen.newest.values()}
         for peer, record in ((peer, record) for peer, found in held.items() for record in found):
@@ -255,7 +263,7 @@ class Backups:
         return records
 
     async def _serve_records(self, stream: Stream, request: Message) -> Message:
-        rest = self.catalogue.held()[number(request, "skip") if "skip" in request else 0 :]
+        rest = self.holdings.held()[number(request, "skip") if "skip" in request else 0 :]
         return {"records": [record.to_json() for record in rest[:MAX_RECORDS]], "more": len(rest) > MAX_RECORDS}
 
     async def _serve_hold(self, stream: Stream, request: Message) -> Message:
@@ -297,7 +305,8 @@ class Backups:
                     "master"
                 )
         duties = self._master_duties()
-        record, _ = await duties.create(after=after, is_manual=request.get("is_manual") is not False)
+        is_manual = request.get("is_manual") is not False
+        record, _ = await duties.create(after=after, is_manual=is_manual, accepts=request.get("accept") is True)
         await duties.wait_for_copies(COPY_TIMEOUT)
         return {"record": record.to_json()}
 

@@ -160,11 +160,10 @@ def _break_finding(data_break: Break) -> Finding:
         "the cluster has gone back to an earlier state, because a master's disk or database was rolled back or lost. "
         f"The backup {data_break.id} of {taken} has objects that the cluster has lost"
     )
-    source = f"DESTINATION --backup {data_break.id}" if data_break.is_outside else data_break.id
     remedy = Remedy(
         "to get them back, and lose the changes since, run `",
-        Command(f"kairos restore {source}"),
+        Command(data_break.restore_command),
         "`. If the present state is right: ",
-        Command("kairos backup create"),
+        Command("kairos backup create --accept"),
     )
     return Finding(CHECK, Severity.WRONG, message, remedy, kind=_DATA_BREAK)

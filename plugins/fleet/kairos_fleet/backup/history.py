@@ -122,16 +122,16 @@ class HistoryKeeper:
         else:
             self._retry_at = time.monotonic() + RETRY
 
-    async def add(self, serial: int, *, is_manual: bool, is_final: bool) -> Position:
+    async def add(self, serial: int, *, accepts: bool, is_final: bool) -> Position:
         """Add a backup to the list before its snapshot, if possible.
 
-        A manual backup ends a break that the status has shown: the user takes the present objects for the right ones.
+        With `accepts`, it ends a break that the status has shown: the user takes the present objects as right.
         """
         newest = self._holdings.announcements.best(of_current_masters=True)
         shown = newest.data_break if newest else None
 
         def change(history: History) -> History:
-            if is_manual and history.data_break == shown:
+            if accepts and history.data_break == shown:
                 history = replace(history, data_break=None)
             return history.with_backup(serial)
 

@@ -52,12 +52,16 @@ class Holdings:
         await self.catalogue.add(record)
         self.announce()
 
+    def held(self) -> list[Record]:
+        """Return this cluster's backups on this machine, newest first. Those of a former cluster are left out."""
+        return list(filter(self.announcements.is_of_cluster, self.catalogue.held()))
+
     def announce(self) -> None:
         """Publish this machine's newest backup in the ledger, if the announcement has changed."""
         seen = self.announcements
         me = self.host.identity.peer_id
         seen.update()
-        newest = next((record for record in self.catalogue.held() if me in (record.master, *record.holders)), None)
+        newest = next((record for record in self.held() if me in (record.master, *record.holders)), None)
         entry: dict[str, object] = {"newest": newest.to_json()} if newest else {}
         if seen.cluster is not None and seen.is_master(me) and self.master_report:
             entry |= {**self.master_report, "earlier": self.masters.earlier(seen.cluster)}

@@ -9,6 +9,7 @@ import os
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from dataclasses import dataclass
 
 from kairos_core import ClusterInfo, Datastore, EngineState, ExternalDatastoreError, KairosError
 from kairos_core.crypto.seal import seal_for
@@ -49,6 +50,15 @@ TOLERATED_FAILURES = 2
 
 LONGEST_BACKUP = 1800.0
 """Seconds after which a backup is abandoned, so that a hanging snapshot does not block all later ones."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Occasion:
+    """The options of `MasterDuties.create` that shape the backup."""
+
+    is_final: bool
+    is_manual: bool
+    accepts: bool
 
 
 class MasterDuties:
@@ -202,11 +212,12 @@ class MasterDuties:
                 await self._copied.wait()
 
     async def create(
-        self, *, final: bool = False, after: int | None = None, is_manual: bool = False
+        self, *, final: bool = False, after: int | None = None, is_manual: bool = False, accepts: bool = False
     ) -> tuple[Record, str]:
         """Take a backup, and return its metadata and its decryption key. Raises KairosError.
 
         `final` stops the API server of a paused cluster first. With `after`, refuse if a higher serial exists.
+        `accepts` ends a break; see `HistoryKeeper.add`.
         """
         async with self._lock:
             datastore = self._datastore()
@@ -229,9 +240,8 @@ class MasterDuties:
                 raise OperationError("another backup was taken in the meantime. See: kairos backup list")
             try:
                 async with asyncio.timeout(LONGEST_BACKUP):
-                    record, key = await self._take(
-                        datastore, cluster, self._next_serial(after or 0), final=final, is_manual=is_manual
-                    )
+                    occasion = _Occasion(is_final=final, is_manual=is_manual, accepts=accepts)
+                    record, key = await self._take(datastore, cluster, self._next_serial(after or 0), occasion)
             except TimeoutError:
                 raise OperationError(f"the backup did not finish within {LONGEST_BACKUP / 60:.0f} minutes") from None
             finally:
@@ -245,7 +255,7 @@ class MasterDuties:
             return record, key
 
     async def _take(
-        self, datastore: Datastore, cluster: ClusterInfo, serial: int, *, final: bool, is_manual: bool
+        self, datastore: Datastore, cluster: ClusterInfo, serial: int, occasion: _Occasion
     ) -> tuple[Record, str]:
         holdings = self._holdings
         work = self._holdings.work_directory
@@ -260,8 +270,8 @@ class MasterDuties:
                 raise OperationError(f"the disk of {work.parent} is almost full. Free more than {format_size(missing)}")
         request = pending_request(self._host)
         token_digest = await datastore.token_digest()
-        position = await self._history.add(serial, is_manual=is_manual, is_final=final)
-        snapshot = await (datastore.final_snapshot(files) if final else datastore.snapshot(files))
+        position = await self._history.add(serial, accepts=occasion.accepts, is_final=occasion.is_final)
+        snapshot = await (datastore.final_snapshot(files) if occasion.is_final else datastore.snapshot(files))
         targets = await holdings.definition.add_to(files)
         blob, key = await packing.pack(files, snapshot, now, recipient, packed, targets=targets)
         self._snapshot_size = sum(each.stat().st_size for each in files.iterdir())
@@ -278,7 +288,7 @@ class MasterDuties:
             recipient=recipient,
             targets=targets,
             omitted=describe_omitted(holdings.definition.omitted),
-            is_manual=is_manual,
+            is_manual=occasion.is_manual,
             listed_in=position.listed_in,
             data_break=position.data_break,
             ended_break=position.ended_break,

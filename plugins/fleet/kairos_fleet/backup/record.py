@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, replace
 from functools import lru_cache
 from itertools import accumulate
@@ -56,6 +56,11 @@ class Break:
     def after(record: Record) -> Break:
         """Return the break that follows a backup."""
         return Break(id=record.id, serial=record.serial, time=record.time)
+
+    @property
+    def restore_command(self) -> str:
+        """The command that gets the lost objects back."""
+        return f"kairos restore DESTINATION --backup {self.id}" if self.is_outside else f"kairos restore {self.id}"
 
     def to_json(self) -> dict[str, Any]:
         """Return the fields in JSON types."""
@@ -162,12 +167,6 @@ class Listed:
     record: Record
     copies: tuple[PeerId, ...]
     names: tuple[str, ...] = ()
-
-
-def preferred_first(newest_first: Sequence[Listed]) -> list[Listed]:
-    """Sort backups for a command that names none. While there is a break, the last backup before it comes first."""
-    data_break = newest_first[0].record.data_break if newest_first else None
-    return sorted(newest_first, key=lambda each: data_break is None or each.record.id != data_break.id)
 
 
 @lru_cache(maxsize=128)

@@ -100,15 +100,15 @@ def list_backups(
 
 
 @group.command("create")
+@click.option(
+    "--accept", is_flag=True, help="After the cluster has gone back in time, take the present state as right."
+)
 @_timeout_option
 @api_option
 @json_option
-def create(api: str | None, as_json: bool, timeout: float | None = None) -> None:
-    """Take a backup now, which is kept for 30 days. Needs the operator key, except on a master.
-
-    If the status says that the cluster has gone back to an earlier state, this accepts the present state.
-    """
-    listed = BackupClient(ApiClient(api), timeout).create(is_manual=True)
+def create(api: str | None, as_json: bool, timeout: float | None = None, accept: bool = False) -> None:
+    """Take a backup now, which is kept for 30 days. Needs the operator key, except on a master."""
+    listed = BackupClient(ApiClient(api), timeout).create(is_manual=True, accepts=accept)
     record = listed.record
     text = f"Backup {record.id}: {format_size(record.blob.size)}, stored on {', '.join(listed.names)}."
     if record.is_manual:
@@ -146,7 +146,7 @@ def verify(backup: str | None, api: str | None, as_json: bool, timeout: float | 
         file = backups.inspect(Path(backup))
         _print_result(_describe(file), {"id": file.blob.digest[:8], "copies": [], "decrypted": True}, as_json=as_json)
         return
-    record = backups.find(backup).record
+    record = backups.choose(backup).record
     results = backups.check_copies(record)
     if not as_json:
         click.echo(format_columns(("HOLDER", "COPY"), [(name, problem or "intact") for name, problem in results]))
@@ -184,7 +184,7 @@ def download(
 ) -> None:
     """Save BACKUP (an ID; default: the newest) as an encrypted file, and print the file's name."""
     backups = BackupClient(ApiClient(api), timeout)
-    record = backups.find(backup).record
+    record = backups.choose(backup).record
     path = output or Path(f"kairos-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(record.time))}-{record.id}.age")
     if path.exists() and not path.is_file():
         raise OperationError(f"{path} is not a regular file. Give --output the name of a file")
@@ -202,7 +202,7 @@ def key(backup: str | None, api: str | None, as_json: bool) -> None:
     """Print the secret age key that opens only BACKUP (an ID or a file; default: the newest)."""
     backups = BackupClient(ApiClient(api))
     is_file = backup is not None and os.path.isfile(backup)
-    secret = backups.inspect(Path(backup or "")).key if is_file else backups.key(backups.find(backup).record)
+    secret = backups.inspect(Path(backup or "")).key if is_file else backups.key(backups.choose(backup).record)
     _print_result(secret, {"key": secret}, as_json=as_json)
 
 

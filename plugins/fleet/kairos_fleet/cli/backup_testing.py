@@ -46,7 +46,7 @@ def backup_test(
                 file.blob, file.key, [session.backups.upload(Path(backup), file.blob)], snapshot=file.snapshot
             )
     else:
-        source = session.source(session.backups.find(backup))
+        source = session.source(session.backups.choose(backup))
     name = source.blob.digest[:8]
     say(f"Testing the backup {name} on {master.name}.")
     result = _parse_test_result(session.test(master, source, timeout), master)

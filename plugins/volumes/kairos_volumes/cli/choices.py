@@ -102,6 +102,16 @@ def choose_backup(volume: Document, backups: Sequence[Backup], name: str | None)
     return newest
 
 
+def choose_replacement(volume: Document, backups: Sequence[Backup]) -> Backup | None:
+    """Return a claim's newest backup, whatever was restored before. Raises Doubt if it is not a safe choice."""
+    own = sorted((each for each in backups if each.record.uid == volume["uid"]), key=lambda each: -each.record.time)
+    if not own:
+        return None
+    _require_no_break(volume["claim"], own, backups)
+    _require_best_kind(volume, own)
+    return own[0]
+
+
 def is_named(backup: Backup, name: str) -> bool:
     """Return True if a name is the start of a backup's ID or digest."""
     return bool(name) and any(each.startswith(name.lower()) for each in (backup.record.id, backup.record.digest))

@@ -13,9 +13,9 @@ from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
 
 
-async def back_up(world: World) -> None:
+async def back_up(world: World, *options: str) -> None:
     """The operator takes a backup, and downloads it."""
-    output = await perform(world, "backup", "create", "--json")
+    output = await perform(world, "backup", "create", "--json", *options)
     name = json.JSONDecoder().raw_decode(output, output.index("{"))[0]["id"]
     file = world.new_path("backup.age")
 
