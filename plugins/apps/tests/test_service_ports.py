@@ -145,3 +145,32 @@ async def test_a_service_that_is_unreadable_at_the_start_keeps_its_open_port(hos
 def test_node_ports_that_do_not_fit_into_the_entry_are_reported(count, codes):
     listed = entry_for({}, earlier=range(20000, 20000 + count))
     assert [each.code for each in limit_findings(listed)] == codes
+
+
+async def test_a_controller_that_has_failed_marks_its_entry_and_watches_again(host, tmp_path, monkeypatch):
+    async def until(holds):
+        async with asyncio.timeout(60):
+            while not holds(host.published(SERVICE_PORTS).get(host.me.peer, {})):  # noqa: ASYNC110
+                await asyncio.sleep(0.01)
+
+    with api_server(tmp_path) as kubeconfig:
+        host.kubeconfig = SecretStr(kubeconfig)
+        api = KubernetesClient(kubeconfig, "user")
+        await api.create(service("default/first", "NodePort", {5432: 31000}))
+        master = ServicePorts(host, IPv4Network("10.1.0.0/24"))
+        task = asyncio.create_task(master.run())
+        await until(lambda entry: entry.get("open") == [31000])
+        with monkeypatch.context() as patch:
+            patch.setattr(master, "reconcile", None)
+            await api.create(service("default/second", "NodePort", {5432: 31001}))
+            with pytest.RaisesGroup(TypeError):
+                await task
+        assert host.published(SERVICE_PORTS)[host.me.peer]["is_stale"]
+
+        task = asyncio.create_task(master.run())
+        try:
+            await api.create(service("default/third", "NodePort", {5432: 31002}))
+            await until(lambda entry: entry.get("open") == [31000, 31001, 31002] and "is_stale" not in entry)
+        finally:
+            task.cancel()
+            await asyncio.wait({task})

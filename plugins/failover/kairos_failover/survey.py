@@ -53,6 +53,7 @@ MAX_RULES = 8192
 _BACKUP_DOUBTS = (
     *("volume-backups-off", "volume-backup-late", "volume-backup-damaged", "volume-no-copy"),
     *("volume-copy-failed", "volume-no-machine", "volume-unsupported", "more-volume-problems"),
+    "volume-report-outdated",
 )
 """The findings of the plugin `volumes` with which a restore may fail."""
 

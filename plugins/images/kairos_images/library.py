@@ -211,8 +211,8 @@ class Library:
         """Take over the signed tags, and delete the files that they no longer name. Return True if there are images."""
         values = self._host.signed_values(prefix(self._host.me.cluster))
         if values != self._values:
-            self._values = values
             self._images = distinct(read_images(values.values()))
+            self._values = values  # only now, or a restart after a failure would take the images for removed
             before = self.fetcher.files
             self.fetcher.files = {}
             for image in self._images:

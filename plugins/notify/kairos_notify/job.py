@@ -9,8 +9,11 @@ from typing import Any
 
 from kairos_core import ControlError, Finding, JobHost, PeerId, PeerService, Stream
 from kairos_core.interfaces.supervision import JobWithParts, Supervisor
-from kairos_notify.naming import NAME, NOTIFIER, destinations_key
-lazy from kairos_notify.notifier import Notifier
+from kairos_notify.naming import NAME, destinations_key
+lazy from kairos_notify.notifier import Notifier, publish_own_failure
+
+_NOTIFIER = "notifier"
+"""The part that checks this machine, and starts a further part for each destination."""
 
 
 class NotifyJob(JobWithParts):
@@ -27,7 +30,7 @@ class NotifyJob(JobWithParts):
         self._destinations = destinations_key(supervisor.host)
         self._host = supervisor.host
         if not supervisor.host.is_bridge:
-            supervisor.start(NOTIFIER, partial(self._notify, supervisor))
+            supervisor.start(_NOTIFIER, partial(self._notify, supervisor))
 
     async def _notify(self, supervisor: Supervisor) -> None:
         host = supervisor.host
@@ -35,9 +38,12 @@ class NotifyJob(JobWithParts):
         while True:
             # An entry without a destination is left from before a restart, and must be deleted.
             await host.wait_until(lambda: host.signed_values(self._destinations) or me in host.cluster_entries(NAME))
-            self._notifier = Notifier(supervisor)
             try:
+                self._notifier = Notifier(supervisor)
                 await self._notifier.run()
+            except Exception:
+                publish_own_failure(host, supervisor.full_name(_NOTIFIER))
+                raise
             finally:
                 self._notifier = None
 

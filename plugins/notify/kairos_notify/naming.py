@@ -7,9 +7,6 @@ from kairos_core import JobHost
 NAME = "notify"
 """The name of the job, of the peer service, of the topic, and of the directory in the agent's state."""
 
-NOTIFIER = "notifier"
-"""The part of the job that checks this machine, and starts a further part for each destination."""
-
 
 def prefix_of(cluster: str) -> str:
     """Return the start of the keys of a cluster's signed values. A key is too short for every network ID."""

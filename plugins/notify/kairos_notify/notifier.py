@@ -10,11 +10,11 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
-from kairos_core import ControlError, PeerId
+from kairos_core import ControlError, JobHost, PeerId
 from kairos_core.interfaces.supervision import JOB_FAILED, Supervisor
 from kairos_notify.destinations import Destination, destinations_of, seal_key
 from kairos_notify.keys import Keys
-from kairos_notify.naming import NAME, NOTIFIER, destinations_key
+from kairos_notify.naming import NAME, destinations_key
 from kairos_notify.observer import Observer
 from kairos_notify.problems import fields_of, read_problem
 from kairos_notify.reports import Report, texts_in
@@ -59,17 +59,6 @@ class Notifier:
 
     async def run(self) -> None:
         """Return when the last destination is removed, and this machine's entries are deleted."""
-        try:
-            await self._run()
-        except Exception:
-            # The senders know only the problems that this part publishes, so they would never hear of its own.
-            part = self._supervisor.full_name(NOTIFIER)
-            message = f"the job {part} has failed, so this machine reports no problems"
-            self._report.add(read_problem(JOB_FAILED.code, part, message, "see the agent's log", fields_of(JOB_FAILED)))
-            publish_entry(self._host, NAME, self._report.entry(texts_in(self._entry, "sends")))
-            raise
-
-    async def _run(self) -> None:
         async with asyncio.TaskGroup() as tasks:
             watcher = tasks.create_task(self._watch())
             next_check = 0.0
@@ -193,3 +182,12 @@ class Notifier:
         for each in texts_in(self._entry, "sends"):
             if each not in self._in_use():
                 self._host.publish(topic_of(each), None)
+
+
+def publish_own_failure(host: JobHost, part: str) -> None:
+    """Tell the senders that the notifier has failed. They know only the problems that it publishes."""
+    entry = host.cluster_entries(NAME).get(host.me.peer, {})
+    report = Report(entry, time.monotonic())
+    message = f"the job {part} has failed, so this machine reports no problems"
+    report.add(read_problem(JOB_FAILED.code, part, message, "see the agent's log", fields_of(JOB_FAILED)))
+    publish_entry(host, NAME, report.entry(texts_in(entry, "sends")))

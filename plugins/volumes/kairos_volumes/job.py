@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -11,8 +12,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kairos_core import ControlError, Finding, Job, JobHost, Metric, PeerService, Severity, Stream
+from kairos_core.cluster.machine_names import safe_name
 from kairos_core.interfaces.supervision import JobWithParts, Supervisor
-from kairos_core.model import Command
+from kairos_core.model import Command, FindingKind, Remedy
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.peers.entries import publish_entry
 from kairos_sdk.retention import RetentionSettings
@@ -92,6 +94,8 @@ class VolumesJob(JobWithParts):
         if more := self._count("more"):
             message = f"{more} more volumes have a problem"
             findings.append(Finding("volumes", Severity.NOTE, message, _LIST, code="more-volume-problems"))
+        if self.supervisor and self._is_outdated():
+            findings.append(_outdated_finding(self.supervisor.host))
         if self._parts is not None:
             findings += self._parts.findings.values()
         if self.supervisor and self.supervisor.host.cluster_entries(OFFSITE):
@@ -105,9 +109,11 @@ class VolumesJob(JobWithParts):
     def facts(self) -> Mapping[str, str]:
         if not (count := self._count("count")):
             return {}
-        recent = self._count("recent")
+        backups = f"{self._count('recent')} of {count} have a recent backup"
+        if self._is_outdated():
+            backups = "the state of their backups is unknown, because the master's report is outdated"
         names = ", ".join(dict.fromkeys(claim for claim, *_ in self._problems() if claim))
-        parts = [f"{recent} of {count} have a recent backup", f"check {names}" if names else ""]
+        parts = [backups, f"check {names}" if names else ""]
         if self.supervisor and self.supervisor.host.cluster_entries(OFFSITE):
             from kairos_volumes.offsite.report import offsite_summary  # noqa: PLC0415 - most agents never need it
 
@@ -132,10 +138,11 @@ class VolumesJob(JobWithParts):
     def metrics(self) -> Sequence[Metric]:
         if not (count := self._count("count")):
             return ()
+        recent = 0 if self._is_outdated() else self._count("recent")
         problem = "1 for a volume whose backups fail, are late, or are incomplete"
         return (
             Metric("volumes", "Volumes that should have backups", count),
-            Metric("volumes_without_backup", "Volumes without a recent backup", count - self._count("recent")),
+            Metric("volumes_without_backup", "Volumes without a recent backup", count - recent),
             *(
                 Metric(
                     "volume_problem", problem, 1, labels={"claim": claim, "reason": _without_numbers(finding.message)}
@@ -168,6 +175,11 @@ class VolumesJob(JobWithParts):
         value = self._health().get(name)
         return value if isinstance(value, int) else 0
 
+    def _is_outdated(self) -> bool:
+        """Return True if a backup may have become late since the master's last report."""
+        until = self._count("until")
+        return bool(until and self.supervisor and time.time() + self.supervisor.host.clock_offset > until)
+
     def _problems(self) -> list[tuple[str, Finding]]:
         """Return each problem with its claim, which is empty for a problem with Kubernetes' objects."""
         problems = list(self._problems_of_master())
@@ -196,6 +208,21 @@ class VolumesJob(JobWithParts):
 
 
 _LIST = Command("kairos volume list")
+
+_OUTDATED = FindingKind("volume-report-outdated", delay=900)
+
+
+def _outdated_finding(host: JobHost) -> Finding:
+    """Return only a note if the master's absence, or this machine's, explains why the report is old."""
+    message = "the master's report on the volumes is outdated, so their backups may be late"
+    master = of_master(host, HEALTH)[0]
+    # A bridge may start with each command, so it is always catching up.
+    if master is None or not host.is_online(master) or (host.is_catching_up and not host.is_bridge):
+        remedy = Remedy("a master reports again as soon as it is ready. See: ", Command("kairos status --watch"))
+        return Finding("volumes", Severity.NOTE, message, remedy, kind=_OUTDATED)
+    name = safe_name(next((each.name for each in host.cluster_members() if each.peer == master), ""), master)
+    remedy = Remedy("look for the cause on that master: ", Command(f"kairos doctor {name}"))
+    return Finding("volumes", Severity.WRONG, message, remedy, kind=_OUTDATED)
 
 
 def _mark_as_waiting(host: JobHost) -> None:

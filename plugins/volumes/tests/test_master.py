@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes.claims import BACKUP, MACHINES, successor_of
 from kairos_volumes.cluster import discovery, master, summary, tracker
+from kairos_volumes.cluster.health import REPORT_MARGIN
 from kairos_volumes.cluster.listing import PAGE, ask_master
 from kairos_volumes.cluster.provisioned_claims import PROVISIONED_BY, PROVISIONER, SELECTED_NODE, WANTED_PROVISIONER
 from kairos_volumes.holding.owners import Owners
@@ -157,6 +158,7 @@ async def test_one_change_among_2000_costs_no_list_and_work_for_one_volume(world
     key = report_key(mine["spec"]["claimRef"]["uid"])
     world.host.publish(REPORTS, {key: [1, 2**34, TWO.peer.short, "", "", ""]})
     await until(lambda: world.entry(HEALTH)["recent"] == 1)
+    assert world.entry(HEALTH)["until"] == 2**34 + REPORT_MARGIN
     assert (world.cluster.lists, len(described), len(judged)) == ({}, 3, 4)
     changed = [owner for owner, version in world.entry()["versions"].items() if version != first["versions"][owner]]
     assert changed == [world.host.me.peer.short]

@@ -1,16 +1,21 @@
 """The dashboard and the metrics name a volume without a backup, from the master's entry in the ledger."""
 
+import asyncio
+import time
 from dataclasses import replace
 from functools import partial
 
+import pytest
 from kairos_volumes.cluster.health import facts_of, summarize
 from kairos_volumes.job import VolumesJob
+from kairos_volumes.topics import HEALTH, VOLUMES
 from kairos_volumes.volume import Volume
 
 from kairos_app.api.metrics import NodeCollector
 from kairos_app.builtin.dashboard.overview import overview
-from kairos_core import Finding, Severity
+from kairos_core import ClusterInfo, Finding, Member, PeerId, Severity
 from kairos_testing.control import FakeControl
+from kairos_testing.jobs import FakeJobHost, running
 
 
 def test_a_stranded_volume_is_shown_with_the_command_that_restores_it(monkeypatch):
@@ -69,3 +74,32 @@ def test_the_rows_of_the_entry_keep_their_length_and_have_their_commands_beside_
     [finding] = job.examine()
     assert (finding.code, finding.subject) == ("volume-stranded", "shop/db")
     assert "kairos volume restore shop/db" in finding.commands
+
+
+async def told_on_a_worker(tmp_path, fields, *, is_master_online=True):
+    """Return the findings, the line of the status, and the gauge of the volumes without a backup."""
+    master = Member(PeerId(b"m" * 32), "master", "kairos", alive=is_master_online)
+    host = FakeJobHost(tmp_path)
+    host.others = [master]
+    host.cluster = ClusterInfo(id="c", generation=0, masters=frozenset({master.peer}))
+    host.topics[VOLUMES] = {master.peer: {"owners": []}}
+    host.topics[HEALTH] = {master.peer: {"count": 2, "recent": 2, "problems": [], "more": 0, **fields}}
+    job = VolumesJob()
+    async with running(job, host):
+        await asyncio.sleep(0)
+        gauges = {each.name: each.value for each in job.metrics()}
+        return job.examine(), job.facts()["volumes"], gauges["volumes_without_backup"]
+
+
+@pytest.mark.parametrize(("is_master_online", "verdict"), [(True, Severity.WRONG), (False, Severity.NOTE)])
+async def test_a_report_is_not_believed_after_its_time(tmp_path, is_master_online, verdict):
+    fields = {"until": int(time.time()) - 1}
+    [finding], line, lacking = await told_on_a_worker(tmp_path, fields, is_master_online=is_master_online)
+    assert (finding.code, finding.verdict, lacking) == ("volume-report-outdated", verdict, 2)
+    assert "recent" not in line
+
+
+@pytest.mark.parametrize("fields", [{"until": 1 << 34}, {}, {"until": "soon"}])
+async def test_a_report_is_believed_before_its_time_and_without_one(tmp_path, fields):
+    [finding], line, lacking = await told_on_a_worker(tmp_path, fields)
+    assert (finding.verdict, line, lacking) == (Severity.OK, "2 of 2 have a recent backup", 0)

@@ -71,4 +71,7 @@ def _health(summary: Summary | None, findings: Sequence[Finding]) -> Mapping[str
         return None
     more = totals.get("problems", 0) - sum(bool(claim) for claim, *_ in listed["problems"])
     more -= summary.merged if summary else 0
-    return {"count": totals.get("count", 0), "recent": totals.get("recent", 0), **listed, "more": more}
+    entry = {"count": totals.get("count", 0), "recent": totals.get("recent", 0), **listed, "more": more}
+    if summary and (until := summary.until):
+        entry["until"] = until
+    return entry

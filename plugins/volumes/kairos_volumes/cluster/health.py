@@ -23,6 +23,9 @@ FIRST_REPORT = 120.0
 LONGEST_SWITCH = 600.0
 """Seconds for which a restore or a move may keep pods stopped. They wait only for the last changes to be copied."""
 
+REPORT_MARGIN = 120
+"""Seconds that a master has to report a backup that has become late. It looks once a minute."""
+
 UNSUPPORTED = "volume-unsupported"
 
 
@@ -92,6 +95,13 @@ class Facts:
         if self.report is None or self.report.missing:
             return False
         return bool(self.report.time and self.unix_now <= self.report.deadline and self.copies)
+
+    @property
+    def until(self) -> int | None:
+        """The Unix time until which a report on this volume holds. None if time alone does not change it."""
+        if self.volume.mode == "no" or self.report is None or self.unix_now > self.report.deadline:
+            return None
+        return min(self.report.deadline, 1 << 35) + REPORT_MARGIN  # the ledger cannot store every number
 
 
 def facts_of(volume: Volume, owner: Member | None, report: object, **cluster: Any) -> Facts:

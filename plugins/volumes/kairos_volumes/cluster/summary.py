@@ -61,6 +61,7 @@ class Summary:
         self._machines: Mapping[str, _Machine] = {}
         self._shared: dict[str, Any] = {}
         self._counts: dict[str, Counter[str]] = {}
+        self._valid_until: dict[str, int] = {}
         self._rows: dict[str, list[Any]] = {}
         self._worst: list[Any] | None = None
         self._never_backed_up: dict[str, tuple[str, str]] = {}  # the claim's UID, and its only machine
@@ -121,6 +122,11 @@ class Summary:
     @property
     def versions(self) -> dict[str, str]:
         return {owner[-8:]: self._version(digest) for owner, digest in sorted(self._digests.items()) if owner}
+
+    @property
+    def until(self) -> int | None:
+        """The Unix time until which `totals` holds, if time alone can change it."""
+        return min(self._valid_until.values(), default=None)
 
     def worst_problems(self) -> list[Any]:
         """Return the first rows of the entry `volume-health`, each followed by its details."""
@@ -186,6 +192,9 @@ class Summary:
     def _judge(self, claim: str) -> None:
         facts = self.facts(claim) if claim in self._known else None
         self._note_backups(claim, facts)
+        self._valid_until.pop(claim, None)
+        if facts and facts.until:
+            self._valid_until[claim] = facts.until
         entry = (summarize([facts]) if facts else None) or {}
         rows = [
             [*row, details] for row, details in zip(entry.get("problems", ()), entry.get("details", ()), strict=True)
