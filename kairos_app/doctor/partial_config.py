@@ -26,7 +26,9 @@ from kairos_core.host.redaction import REDACTION
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
+from kairos_core.settings import SecretStr
 from kairos_core.yaml.composer import compose
+from kairos_core.yaml.parsers import load_yaml_strings
 from kairos_core.yaml.tree import Mark, YamlNode, leaves, merge, printable, show_key
 from kairos_core.yaml.verbatim import dump_line
 
@@ -69,7 +71,7 @@ def read_partial_config(
             if has_named_entries(path[:-1], sections):
                 found[path] = SettingText("{}", "{}")
         elif path == machine_files.KEY and config.p2p:
-            found |= {(*path, each.path): _file_text(with_content(each, file)) for each in config.p2p.files}
+            found |= {(*path, each.path): file_text(with_content(each, file)) for each in config.p2p.files}
         elif path[0] in blocks:
             found[path] = SettingText(_as_yaml(node), _shown(".".join(path), settings))
         else:
@@ -122,7 +124,14 @@ def _over_own_files(file: Path, engine: str) -> list[tuple[str, str]]:
     return [("the machine's own files", json.dumps(own)), *read_documents([file])]
 
 
-def _file_text(file: machine_files.MachineFile) -> SettingText:
+def file_of(setting: SettingText) -> machine_files.MachineFile:
+    """Return the entry of `p2p.files` in a result of `file_text`."""
+    entry = load_yaml_strings(setting.yaml)
+    return machine_files.MachineFile(**entry | {"content": SecretStr(entry["content"])})
+
+
+def file_text(file: machine_files.MachineFile) -> SettingText:
+    """Return an entry of `p2p.files` as a setting of its own."""
     entry = {"path": file.path, "content": file.text, "permissions": f"{file.mode:04o}"}
     return SettingText(dump_line(entry), file.summary)
 

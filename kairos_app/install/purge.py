@@ -50,7 +50,9 @@ async def remove_all(remains: Leftovers) -> list[str]:
         if remains.engine is not None:
             has_run = await remains.engine.service() is not None
             is_foreign = await remains.engine.foreign_kubernetes() is not None
-            if not is_foreign:  # after a hand-back, Kubernetes still needs them
+            if is_foreign:  # after a hand-back, Kubernetes still needs the files
+                await asyncio.to_thread(WrittenFiles(remains.state).release_manifests)
+            else:
                 await asyncio.to_thread(WrittenFiles(remains.state).converge, ())
             await remains.engine.remove()
             done += ["kept the Kubernetes that Kairos did not set up, and its data"] if is_foreign else []

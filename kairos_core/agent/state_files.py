@@ -51,6 +51,7 @@ _FILES = (
     "working-arguments.json",
     "rejected-arguments.json",
     "written-files.json",
+    "deployed-manifests.json",
     f"orders-{_NETWORK}",
     f"token-orders-{_NETWORK}",
     f"operators-{_NETWORK}",

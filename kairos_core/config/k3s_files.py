@@ -10,6 +10,7 @@ import yaml
 
 from kairos_core.config.error_messages import mark_of
 from kairos_core.config.machine_files import KEY, MachineFile, last_by_path
+from kairos_core.config.manifests import addon_of
 from kairos_core.config.sections import CloudConfig
 from kairos_core.yaml.parsers import yaml_events
 from kairos_core.yaml.tree import YamlNode
@@ -27,6 +28,11 @@ _PACKAGED = re.compile(
 _OF_KUBE_VIP = ("kubevip.yaml", "kubevipmanifest.yaml")
 
 _REGISTRIES = "has the settings of registries, which Kairos must check. Write them below k3s.registries"
+
+_OF_K3S = {
+    "/etc/rancher/node/password": "is the password with which k3s proves this node's name. Remove the entry",
+    "/usr/local/bin/k3s": "is the program of k3s. To change it: kairos upgrade kubernetes",
+}
 
 _IN_SETTINGS = {
     "registries.yaml": _REGISTRIES,
@@ -57,8 +63,12 @@ def k3s_file_mistakes(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     """Yield a sentence for each file that cannot have its effect. It quotes no content, which may be a secret."""
     files = config.p2p.files if config.p2p and config.p2p.plugins.engine in (None, "k3s") else ()
     positions = {file.path: position for position, file in enumerate(files)}
+    addons: dict[str, str] = {}
     for path, file in last_by_path(files).items():
-        if problem := _problem(file, config):
+        problem = _OF_K3S.get(path) or _problem(file, config)
+        if (first := addons.setdefault(addon_of(path) or path, path)) != path and not problem:
+            problem = f"and {first} would delete each other's objects. Give them names that differ before the first dot"
+        if problem:
             yield f"{mark_of(root, (*KEY, positions[path], 'path'))}: p2p.files: {path} {problem}."
 
 

@@ -48,6 +48,8 @@ def config_mistakes(config: CloudConfig, root: YamlNode) -> Iterator[str]:
     yield from _disabled_components(config)
     yield from _load_balancers(config)
     yield from k3s_file_mistakes(config, root)
+    if config.p2p and any(each.path == "/etc/hosts" for each in config.p2p.files):
+        yield "p2p.files: /etc/hosts is edited by Kairos and other programs, which would undo that. Remove the entry."
 
 
 def unused_engines(config: CloudConfig, root: YamlNode, sections: Collection[str]) -> Iterator[str]:

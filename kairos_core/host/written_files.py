@@ -2,6 +2,8 @@
 
 The record in the state directory has the hashes of what Kairos has written to each path. A file with any other
 content is somebody else's: it is never removed, and a copy is kept before it is replaced.
+
+An earlier manifest never comes back, because Kubernetes would delete the objects that it lacks.
 """
 
 from __future__ import annotations
@@ -17,8 +19,10 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from kairos_core.config.machine_files import MachineFile, last_by_path, why_refused
+from kairos_core.config.manifests import addon_of, is_manifest
 from kairos_core.errors import EngineError
 from kairos_core.host.damaged_files import keep_copy, read_json
+from kairos_core.host.deployed_manifests import hold, release
 from kairos_core.host.files import write_whole
 from kairos_core.system.files import sync_to_disk
 
@@ -57,6 +61,16 @@ class WrittenFiles:
                 with _errors(f"write {file.path}"):
                     self._write(file)
 
+    def manifests(self) -> list[str]:
+        """Return the paths of the manifests that Kairos has written. Raises EngineError."""
+        return [path for path in self._load() if is_manifest(path)]
+
+    def release_manifests(self) -> None:
+        """Let a k3s that goes on without Kairos read the written manifests. Raises EngineError."""
+        for path in self.manifests():
+            with _errors(f"remove {path}.skip"):
+                release(path)
+
     def changed(self) -> list[str]:
         """Return the written files that somebody has changed or deleted. Raises EngineError."""
         return [path for path, digests in self._load().items() if _digest_at(path) not in digests]
@@ -79,9 +93,10 @@ class WrittenFiles:
         present = _digest_at(file.path)
         if present not in known and os.path.lexists(path):
             _keep(path, is_original=not known)
-        if present != digest:
+        if present != digest or _is_linked(path):  # a kept copy is a hard link, and must keep its owner and its mode
             self._save(file.path, [*known, digest])  # first, so that either content is known after a power cut
             _make_directory(path.parent)
+            hold(file.path)
             write_whole(path, content)
             logger.info("wrote %s", path)
         if stat.S_IMODE(path.stat().st_mode) != file.mode:
@@ -103,6 +118,13 @@ class WrittenFiles:
         path = Path(name)
         if self.is_foreign(name):
             logger.warning("%s is no longer in p2p.files, but it stays, because somebody has changed it", path)
+        elif addon_of(name):
+            if os.path.lexists(path):
+                path.unlink()
+                sync_to_disk(path.parent)  # first, or a power cut could leave an outdated text for k3s
+            release(name)
+        elif is_manifest(name):
+            logger.info("%s is no longer in p2p.files, but it stays, because k0s would delete its objects", path)
         elif os.path.lexists(copy_of(name)):
             Path(copy_of(name)).replace(path)
             Path(copy_of(name)).unlink(missing_ok=True)  # rename(2) does nothing if both are links to one file
@@ -141,6 +163,10 @@ def _digest_at(path: str) -> str:
             with open(path, "rb") as file:
                 return hashlib.file_digest(file, "sha256").hexdigest()
     return ""
+
+
+def _is_linked(path: Path) -> bool:
+    return path.lstat().st_nlink > 1
 
 
 def _keep(path: Path, *, is_original: bool) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from kairos_sdk.offsite.index import IndexKey, read_index
+from kairos_sdk.offsite.retention import CopyRetention
 from kairos_sdk.offsite.store import Store
 
 
@@ -24,3 +25,9 @@ async def read_cluster_backups(store: Store, name: str, key: IndexKey) -> list[C
             case {"time": int(time), "scope": str(network)}:
                 found.append(ClusterBackup(time, network))
     return found
+
+
+async def read_retention(store: Store, name: str, key: IndexKey, own: CopyRetention) -> CopyRetention:
+    """Return a writer's settings, or those for the cluster's backups where they keep more. Raises OperationError."""
+    index = (await read_index(store, name, "datastore", key)).index
+    return own.at_least(index.content.get("retention") if index else None)

@@ -37,6 +37,8 @@ def with_file(token, path, content="kind: ConfigMap\n", *arguments):
         ("/etc/rancher/k3s/registries.yml", "--debug", "k3s.registries"),
         ("/etc/mirrors.yaml", "--private-registry=/etc/mirrors.yaml", "k3s.registries"),
         ("/etc/rancher/k3s/k3s.env", "--debug", "is written by Kairos"),
+        ("/etc/rancher/node/password", "--debug", "Remove the entry"),
+        ("/usr/local/bin/k3s", "--debug", "kairos upgrade kubernetes"),
     ],
 )
 def test_a_file_without_its_effect_is_a_mistake(token, path, argument, advice):
@@ -59,6 +61,17 @@ def test_a_file_without_its_effect_is_a_mistake(token, path, argument, advice):
 )
 def test_the_advised_files_are_no_mistake(token, path):
     assert parse_config(with_file(token, path, "a: b\n---\nc: !own d\n", "--disable=traefik")).mistakes == ()
+
+
+def test_the_hosts_file_is_a_mistake(token):
+    [mistake] = parse_config(with_file(token, "/etc/hosts")).mistakes
+    assert "/etc/hosts is edited by Kairos" in mistake
+
+
+def test_two_manifests_that_share_an_addon_are_a_mistake(token):
+    files = [{"path": f"{MANIFESTS}/shop.{part}.yaml", "content": ""} for part in ("web", "db")]
+    [mistake] = parse_config([("a.yaml", json.dumps({"p2p": {"network_token": token, "files": files}}))]).mistakes
+    assert "would delete each other's objects" in mistake
 
 
 def test_a_manifest_that_is_not_yaml_is_named_by_its_line_and_not_quoted(token):

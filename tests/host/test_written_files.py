@@ -43,6 +43,42 @@ def test_the_file_that_was_there_before_comes_back(written, tmp_path, original):
     assert sorted(os.listdir(tmp_path)) == ["policy", "state"]
 
 
+def test_a_file_with_the_same_text_comes_back_with_its_own_permissions(written, tmp_path):
+    file = tmp_path / "password"
+    file.write_text("ours")
+    file.chmod(0o600)
+    written.converge([entry(file, permissions="0644")])
+    assert file.stat().st_mode & 0o777 == 0o644
+    written.converge([])
+    assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_an_earlier_manifest_of_k3s_does_not_come_back(written, tmp_path):
+    file = tmp_path / "server/manifests/shop.yaml"
+    file.parent.mkdir(parents=True)
+    file.write_text("theirs")
+    written.converge([entry(file)])
+    assert sorted(os.listdir(file.parent)) == [".shop.yaml.before-kairos", "shop.yaml", "shop.yaml.skip"]
+    written.converge([])
+    assert os.listdir(file.parent) == [".shop.yaml.before-kairos"]
+
+
+def test_a_manifest_of_k0s_stays_because_its_objects_would_go_with_it(written, tmp_path):
+    file = tmp_path / "k0s/manifests/shop/claim.yaml"
+    written.converge([entry(file)])
+    written.converge([])
+    assert (file.read_text(), os.listdir(file.parent), written.manifests()) == ("ours", ["claim.yaml"], [])
+
+
+def test_after_a_hand_back_k3s_skips_only_the_manifests_that_the_user_has_marked(written, tmp_path):
+    directory = tmp_path / "server/manifests"
+    directory.mkdir(parents=True)
+    (directory / "blog.yaml.skip").touch()
+    written.converge([entry(directory / "blog.yaml"), entry(directory / "shop.yaml")])
+    written.release_manifests()
+    assert sorted(os.listdir(directory)) == ["blog.yaml", "blog.yaml.skip", "shop.yaml"]
+
+
 def test_an_edit_is_reported_and_never_lost(written, tmp_path):
     file = tmp_path / "policy"
     written.converge([entry(file)])

@@ -12,6 +12,7 @@ from kairos_deploy.config_file import ConfigFile
 from kairos_deploy.deployed_builds import deployed_builds
 from kairos_deploy.deployed_files import DeployedFiles
 from kairos_deploy.facts import CONFIG
+from kairos_deploy.file_losses import describe_losses
 from kairos_deploy.file_settings import differing, settings_of
 from kairos_deploy.kairos_supply import KairosSupply
 from kairos_deploy.machine import Machine
@@ -23,8 +24,12 @@ _KEEP_PROGRAMS = "To keep the newer version, install it on this computer, or nam
 def confirm_replacements(
     files: Mapping[Machine, ConfigFile], kairos: KairosSupply, deployed: DeployedFiles, *, yes: bool
 ) -> None:
-    """Print the changes. Ask if a machine would lose somebody else's newer program or edit. Raises KairosError."""
+    """Print the changes. Ask before objects, backups, or somebody's newer program or edit are lost.
+
+    Raises KairosError.
+    """
     remedies: dict[str, str] = {}
+    has_losses = False
     for machine, config in files.items():
         for line in _downgrades(machine, kairos):
             machine.say(line)
@@ -45,6 +50,11 @@ def confirm_replacements(
             )
         for line in describe_changes(text, config.text) or ["only comments or the layout change"]:
             machine.say(f"  {line}")
+        for line in describe_losses(text, config.text):
+            machine.say(f"  ! {line}")
+            has_losses = True
+    if has_losses and not yes:
+        _confirm_losses()
     if not remedies or yes:
         return
     advice = " ".join([*remedies.values(), "To go back anyway, add --yes."])
@@ -52,6 +62,14 @@ def confirm_replacements(
         raise DeployError(f"nothing was changed, because this computer may be outdated. {advice}")
     with interruptible():
         confirm("This computer may be outdated. Replace what the machines have?", yes=False, advice=advice)
+
+
+def _confirm_losses() -> None:
+    advice = "To delete them, add --yes."
+    if not sys.stdin.isatty():
+        raise DeployError(f"nothing was changed, because the file deletes objects or backups. {advice}")
+    with interruptible():
+        confirm("Delete these objects or backups?", yes=False, advice=advice)
 
 
 def _downgrades(machine: Machine, kairos: KairosSupply) -> Iterator[str]:

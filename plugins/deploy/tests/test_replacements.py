@@ -193,3 +193,24 @@ def test_moving_a_key_with_dots_into_its_block_counts_as_a_change() -> None:
     old = Network.new(1).cloud_config()
     lines = describe_changes(f"{old}memory_reserve.enabled: false\n", f"{old}memory_reserve: {{enabled: false}}\n")
     assert "+ memory_reserve.enabled: false" in lines
+
+
+def with_manifest(*names):
+    text = "---\n".join(f"kind: Namespace\nmetadata: {{name: {name}}}\n" for name in names)
+    return NETWORK.cloud_config(files=[{"path": "/var/lib/rancher/k3s/server/manifests/a.yaml", "content": text}])
+
+
+@pytest.mark.parametrize(
+    ("theirs", "ours", "line"),
+    [
+        (with_manifest("blog", "shop"), with_manifest("blog"), "a.yaml lacks: Namespace shop"),
+        (NETWORK.cloud_config(retention={"daily": 90}), FIRST, "daily goes down, which deletes up to 83 backups"),
+    ],
+    ids=["objects", "backups"],
+)
+def test_a_file_that_deletes_objects_or_backups_counts_them_and_needs_consent(update, theirs, ours, line, capsys):
+    update(theirs=ours, ours=theirs)
+    with pytest.raises(DeployError, match=r"nothing was changed.*--yes"):
+        update(theirs=theirs, ours=ours)
+    assert line in "".join(capsys.readouterr())
+    update(theirs=theirs, ours=ours, yes=True)

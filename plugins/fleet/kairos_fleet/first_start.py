@@ -12,13 +12,17 @@ from kairos_app.install.trial import Trial
 from kairos_core import ClusterInfo, EngineError, KairosError, NodePlan
 from kairos_core.host.damaged_files import read_intact
 from kairos_core.host.files import APPLIED_SETTINGS
+from kairos_core.host.written_files import WrittenFiles
 from kairos_core.system.files import is_present
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
 from kairos_fleet.files import OUTDATED, write_file
+from kairos_fleet.messages import ask
+from kairos_fleet.rollout.order import Mode
 from kairos_fleet.rollout.state import Step
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.host.blocking import finish_in_thread
+lazy from kairos_fleet.apply.first_settings import FirstSettings
 
 if TYPE_CHECKING:
     from kairos_fleet.fleet import Fleet
@@ -28,6 +32,9 @@ logger = logging.getLogger(__name__)
 
 VERSION_WAIT = 120.0
 """Seconds that a machine without Kubernetes waits for the masters' version. A master may never publish it."""
+
+NEWS_WAIT = 10.0
+"""Seconds that a master with manifests waits for the others before it starts. All of them may be off."""
 
 
 async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
@@ -51,6 +58,8 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
         if is_restoring or before not in (None, place) or await host.engine.service() is None:
             was_master = before is not None and before.startswith(f"{cluster.id} master ")
             await _adopt(fleet, cluster, plan, was_master=was_master)
+        elif is_master and len(cluster.masters) > 1:
+            await _catch_up(fleet, cluster)
         if before != place:
             with suppress(OperationError), disk_errors(f"write {file}"):  # a full disk must not stop Kubernetes
                 await finish_in_thread(write_file, file, place.encode())
@@ -61,6 +70,40 @@ async def before_kubernetes(fleet: Fleet, plan: NodePlan) -> None:
             await asyncio.to_thread(masters.use)
     except OperationError as error:
         raise EngineError(f"this machine cannot follow the cluster's definition: {error}") from None
+
+
+async def _catch_up(fleet: Fleet, cluster: ClusterInfo) -> None:
+    """Install the settings of a rollout that this master has missed, before it starts with outdated manifests."""
+    host = fleet.host
+    if SETTINGS not in fleet.settings.accepts or not is_present(host.state_directory / APPLIED_SETTINGS):
+        return
+    settings = FirstSettings(fleet)
+    try:
+        if not await asyncio.to_thread(settings.has_begun):
+            service = await host.engine.service() if host.engine else None
+            has_manifests = await asyncio.to_thread(WrittenFiles(host.state_directory).manifests)
+            if not has_manifests or service is None or await service.is_running():
+                return
+            await _wait_for_news(fleet, cluster)
+            view = fleet.rollouts.view()
+            order = view.orders.get(SETTINGS)
+            is_due = order and order.has_completed and order.mode is Mode.RUNNING and order.applies_to(view.me)
+            if not (order and is_due) or view.step(view.me, order) is Step.DONE:
+                return
+        await settings.install(fleet.definitions.current().settings)
+    except KairosError as error:  # the others may need this master for their quorum
+        logger.warning("starting with the previous settings: %s", error)
+
+
+async def _wait_for_news(fleet: Fleet, cluster: ClusterInfo) -> None:
+    """Wait a little until this machine knows of the same applied settings as another master."""
+    host = fleet.host
+    others = sorted(cluster.masters - {host.me.peer})
+    with suppress(TimeoutError, KairosError):
+        async with asyncio.timeout(NEWS_WAIT):
+            await host.wait_until(lambda: any(map(host.is_alive, others)))
+            answer = await ask(host, next(filter(host.is_alive, others), others[0]), {"request": "settings-target"})
+            await host.wait_until(lambda: fleet.definitions.current().settings == answer.get("target"))
 
 
 async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_master: bool) -> None:
@@ -144,8 +187,6 @@ async def _install_settings(fleet: Fleet, definition: Definition) -> None:
     elif not Trial(state).is_open:
         _delete_prepared_settings(fleet)
     if target or is_present(state / APPLIED_SETTINGS) or Trial(state).is_open:  # a trial may have removed the file
-        from kairos_fleet.apply.first_settings import FirstSettings  # noqa: PLC0415 - most clusters have none
-
         await FirstSettings(fleet).install(target)
 
 

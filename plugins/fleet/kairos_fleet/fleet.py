@@ -121,6 +121,7 @@ class Fleet:
             "settings-key": self._serve_settings_key,
             "rebuild-task": lambda _, request: self.run_rebuild_task(request),
             "master-settings": self.definitions.serve_master_settings,
+            "settings-target": self.definitions.serve_settings_target,
             "master-check": self.new_masters.serve_check,
             "master-needs": self.new_masters.serve_needs,
             "master-files": self.new_masters.serve_files,

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import asdict, replace
 from typing import Literal, get_args
 
 from kairos_core import JobHost, Settings, setting
+from kairos_sdk import offsite_settings, retention
 
 NAME = "fleet"
 """The name of the job and of the peer service."""
@@ -60,3 +62,14 @@ class BackupSettings(Settings):
     mirror: str = setting(
         default="", pattern=r"^(/[^\x00]*)?$", description="An absolute directory that gets a copy of each backup."
     )
+
+
+KEEP_ALL = f"{offsite_settings.SECTION}.keep_all"
+
+LIMITS: Mapping[str, int] = {
+    **{f"{retention.SECTION}.{key}": count for key, count in asdict(retention.RetentionSettings()).items()},
+    KEEP_ALL: False,
+    "p2p.fleet.quota_mb": FleetSettings().quota_mb,
+    "p2p.volumes.quota_mb": 50_000,  # or more, on a large disk
+}
+"""The settings that delete backups when they go down, with their defaults."""

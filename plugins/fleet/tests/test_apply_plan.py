@@ -10,7 +10,7 @@ from unittest.mock import AsyncMock
 import pytest
 from kairos_fleet.apply.layers import Values, format_file
 from kairos_fleet.cli.apply_plan import plan_changes
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.remote import own_settings, sources
 from kairos_fleet.remote.request import Query
 from kairos_fleet.rollout.planning import Machine

@@ -53,6 +53,12 @@ async def copy_all(node, settings, records):
             await copy.delete(outcome.expired)
 
 
+def last_copied(node):
+    """Return the ID of the newest backup in the copy, or None before any writer has reported."""
+    report = read_state(node.backups).best
+    return report and report.backup
+
+
 async def restart_with(node, settings):
     await node.stop()
     node._settings = (*node._settings[:2], settings)
@@ -123,7 +129,7 @@ async def test_the_daily_check_reports_a_damaged_file_and_the_writer_replaces_it
     [boss] = await network.with_master()
     await restart_with(boss, settings_for(nas, network.operator))
     record = await boss.take()
-    await network.until(lambda: read_state(boss.backups).best.backup == record.id)
+    await network.until(lambda: last_copied(boss) == record.id)
     for path in nas.rglob("*.age"):
         path.write_bytes(bytes(path.stat().st_size))
     monkeypatch.setattr(type(boss), "clock_offset", DAY + 1)
@@ -139,10 +145,10 @@ async def test_the_next_copy_reports_that_somebody_has_deleted_files(network, na
     [boss] = await network.with_master()
     await restart_with(boss, settings_for(nas, network.operator))
     first = await boss.take()
-    await network.until(lambda: read_state(boss.backups).best.backup == first.id)
+    await network.until(lambda: last_copied(boss) == first.id)
     next(nas.glob(deleted)).unlink()
     second = await boss.take()
-    await network.until(lambda: read_state(boss.backups).best.backup == second.id)
+    await network.until(lambda: last_copied(boss) == second.id)
     assert codes(boss) == {"backup-offsite-damaged"}
     assert await download(nas) == second.id
 
@@ -321,7 +327,7 @@ async def test_many_forged_indexes_are_named_by_the_writer_and_by_a_restore(netw
     [boss] = await network.with_master()
     await restart_with(boss, settings_for(nas, network.operator))
     first = await boss.take()
-    await network.until(lambda: read_state(boss.backups).best.backup == first.id)
+    await network.until(lambda: last_copied(boss) == first.id)
     [directory] = nas.glob("*/indexes/datastore")
     forged = [directory / f"99999999999{number}.json" for number in range(3)]
     for file in forged:
@@ -346,7 +352,7 @@ async def test_the_old_mirror_and_the_outside_copy_share_a_directory(network, na
     await restart_with(boss, settings_for(nas, network.operator))
     for _ in range(2):
         record = await boss.take()
-        await network.until(lambda: read_state(boss.backups).best.backup == record.id)  # noqa: B023
+        await network.until(lambda: last_copied(boss) == record.id)  # noqa: B023
         await network.until(lambda: list(nas.glob(f"kairos-*/*-{record.id}.json")))  # noqa: B023
     assert not codes(boss)
     assert await download(nas) == record.id
@@ -378,7 +384,7 @@ async def test_one_master_writes_to_a_bucket_and_another_takes_over_when_it_is_l
             if node is second:
                 await first.stop()
             records.append(await node.take())
-            await network.until(lambda: read_state(worker.backups).best.backup == records[-1].id)
+            await network.until(lambda: last_copied(worker) == records[-1].id)
             reports = read_state(worker.backups).reports
             assert [name for name, each in reports.items() if each.backup == records[-1].id] == [node.me.name]
         assert worker.peer not in worker.published(TOPIC)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable
 from types import SimpleNamespace
 
 import pytest
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.remote import answer, relay
 from kairos_fleet.remote.request import MAX_LINE, Query, to_sign
 from kairos_fleet.rollout.planning import Machine

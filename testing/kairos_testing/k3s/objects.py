@@ -77,6 +77,7 @@ _DISCOVERY = {
     },
 }
 _ADDONS = "/apis/k3s.cattle.io/v1/addons"
+_ADDON = "/apis/k3s.cattle.io/v1/namespaces/kube-system/addons/"
 _DELETED = "deletionTimestamp"
 _OWNER = "objectset.rio.cattle.io/owner-name"
 _NEVER_PULLED = {
@@ -91,8 +92,8 @@ _MAX_TOKEN_LIFETIME = 365 * 86400
 def answer(store: Store, method: str, target: str, body: Mapping[str, Any]) -> Any:
     """Answer a request for an object or a collection. Raises ErrorAnswer."""
     path, _, query = target.partition("?")
-    if path in _DISCOVERY or path == _ADDONS:
-        return _DISCOVERY.get(path) or _addons(store)
+    if path in _DISCOVERY or path == _ADDONS or path.startswith(_ADDON):
+        return _DISCOVERY.get(path) or _addons(store, path)
     match = _PATH.fullmatch(path)
     if match is None:
         raise ErrorAnswer(HTTPStatus.NOT_FOUND)
@@ -130,9 +131,17 @@ def _needs_only_a_sandbox(spec: Mapping[str, Any]) -> bool:
     return bool(spec.get("nodeName")) and policies == {"Never"}
 
 
-def _addons(store: Store) -> Any:
-    items = [{"metadata": {"namespace": "kube-system", "name": name}} for name in store.addons()]
-    return {"metadata": {}, "items": items}
+def _addons(store: Store, path: str) -> Any:
+    """Return the list of the AddOns, or one of them. Raises ErrorAnswer."""
+    items = {
+        name: {"metadata": {"namespace": "kube-system", "name": name}, "spec": {"checksum": store.checksum(name)}}
+        for name in store.addons()
+    }
+    if path == _ADDONS:
+        return {"metadata": {}, "items": list(items.values())}
+    if (name := path.removeprefix(_ADDON)) not in items:
+        raise _failure(HTTPStatus.NOT_FOUND, f'addons.k3s.cattle.io "{name}" not found')
+    return items[name]
 
 
 def collection_of(store: Store, path: str) -> Collection:

@@ -49,9 +49,10 @@ class FakeK3s(EngineAdapter):
         return {block: {"args": [f"--kubelet-arg=max-pods={count}"]} for block in ("k3s", "k3s-agent")}
 
     def bad_settings(self, directory: Path) -> Sequence[Sections]:
+        kept = "--kubelet-arg=max-pods=110"  # without it, the command would refuse the list before any machine tries it
         return (
-            {block: {"args": ["--no-such-flag"]} for block in ("k3s", "k3s-agent")},
-            {"k3s": {"args": [f"--datastore-endpoint=sqlite://{directory}/empty.db"]}},
+            {block: {"args": [kept, "--no-such-flag"]} for block in ("k3s", "k3s-agent")},
+            {"k3s": {"args": [kept, f"--datastore-endpoint=sqlite://{directory}/empty.db"]}},
         )
 
     def running(self, machine: Machine) -> KubernetesProcess | None:

@@ -51,7 +51,7 @@ class Kubeadm(EngineAdapter):
         return {"kubeadm": {"kubelet_args": [f"--max-pods={count}"]}}
 
     def bad_settings(self, directory: Path) -> Sequence[Sections]:
-        return ({"kubeadm": {"kubelet_args": ["--no-such-flag"]}},)
+        return ({"kubeadm": {"kubelet_args": ["--max-pods=110", "--no-such-flag"]}},)
 
     def running(self, machine: Machine) -> KubernetesProcess | None:
         found = {Path(line.partition(" ")[0]).name: (directory, line) for directory, line in processes(machine)}

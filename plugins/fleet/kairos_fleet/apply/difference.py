@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Any
 
 from kairos_app.doctor.partial_config import SettingText, combined_list
+from kairos_core.config.manifests import is_manifest
 from kairos_fleet.apply.layers import Key, Values, file_path
 
 type OwnValues = Mapping[str, Any]
@@ -30,10 +31,11 @@ def describe_difference(old: Values, new: Values, own: OwnValues | None = Mappin
         name = ".".join(key)
         theirs = (own or {}).get(name)
         if key not in new and file_path(key):
-            lines.append(f"- {name}: {old[key].shown} (deleted, unless somebody has changed it)")
+            effect = "its objects stay" if is_manifest(file_path(key)) else "deleted, unless somebody has changed it"
+            lines.append(f"- {name}: {old[key].shown} ({effect})")
             continue
-        before = _items(old.get(key), theirs)
-        after = _items(new.get(key), theirs)
+        before = items_of(old.get(key), theirs)
+        after = items_of(new.get(key), theirs)
         if before is not None and after is not None:
             lines += _describe_list(name, before, after)
             if own is None:
@@ -60,7 +62,7 @@ def _is_list(value: SettingText) -> bool:
     return value.yaml.startswith("[")
 
 
-def _items(applied: SettingText | None, own: object) -> list[str] | None:
+def items_of(applied: SettingText | None, own: object) -> list[str] | None:
     """Return the items that a machine reads, first those in its own files. None for no list, or a secret one."""
     items = own if isinstance(own, list) else []
     if applied is not None:

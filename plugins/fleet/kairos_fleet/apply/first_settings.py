@@ -58,6 +58,10 @@ class FirstSettings(ApplySettings):
             if trial.step is TrialStep.UNDONE and cluster and cluster.masters == {self._host.me.peer}:
                 await self._close()  # the only master starts anyway. Any other machine must not try again
 
+    def has_begun(self) -> bool:
+        """Return True if `install` has restarted the agent, and must be called again. This call blocks."""
+        return bool(self._trial.step) and self._is_free()
+
     def _is_free(self) -> bool:
         """Return False during a rollout's trial. That one needs Kubernetes to start, so it cannot be waited for."""
         return not self._trial.step or self._trial.notes["order"].startswith(_FIRST_START)

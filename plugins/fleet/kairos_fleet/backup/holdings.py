@@ -33,6 +33,7 @@ class Holdings:
         self.host = host
         self.blobs = blobs
         self.retention = retention
+        self.directory = directory
         self.scope = directory.name
         self.work_directory = directory / "work"
         delete_tree(self.work_directory, ignore_errors=True)  # a power cut may have left an unencrypted snapshot

@@ -17,6 +17,7 @@ from kairos_app.cli.progress import ignore_budgets_option
 from kairos_app.cli.signing import Signer
 from kairos_app.doctor.partial_config import check_partial_plugins, read_partial_config
 from kairos_fleet.apply.difference import describe_difference
+from kairos_fleet.apply.dropped_flags import refuse_dropped_flags
 from kairos_fleet.apply.layers import (
     Key,
     Layer,
@@ -24,19 +25,21 @@ from kairos_fleet.apply.layers import (
     Values,
     is_below,
     is_protected,
-    merge,
     stack,
     with_successors,
 )
+from kairos_fleet.apply.limits import OwnReader
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_consequences import Consequences, find_consequences, names_of
 from kairos_fleet.cli.apply_effect import check_effect, cluster_settings_of
-from kairos_fleet.cli.apply_plan import PATIENCE, own_reader, plan_changes
-from kairos_fleet.cli.apply_reset import kept_by_reset, layers_before_reset
+from kairos_fleet.cli.apply_losses import Changes, Losses, find_losses
+from kairos_fleet.cli.apply_plan import plan_changes
+from kairos_fleet.cli.apply_reset import after_reset, layers_before_reset
 from kairos_fleet.cli.apply_subnet import check_subnet
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.client.own_settings import PATIENCE, own_reader
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.client.rollouts import Options, Proposal, RolloutClient, drained_for, rollout_options
-from kairos_fleet.client.settings import SettingsFile, open_layers, selects
+from kairos_fleet.client.settings import SettingsFile, open_layers, selects, values_for
 from kairos_fleet.definition.differences import REPAIR
 from kairos_fleet.definition.record import KUBERNETES, Definition
 from kairos_fleet.rollout.planning import Machine
@@ -70,7 +73,7 @@ _EXAMPLES = examples(
     is_flag=True,
     help="Accept names of plugins that look misspelt. Each machine still checks them.",
 )
-@click.option("--reset", is_flag=True, help="First remove all applied settings, except those of the outside copy.")
+@click.option("--reset", is_flag=True, help="First remove all applied settings, except those that keep backups.")
 @ignore_budgets_option()
 @rollout_options
 @api_option
@@ -114,8 +117,13 @@ def _roll_out(
     has_database = client.api.status().get("has_external_datastore") is True
     for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
         click.echo(f"Warning: {printable(warning)}.", err=True)
-    new = stack(kept_by_reset(old) if reset else old, layer)
-    changes, consequences = _plan(client, RemoteClient(signer, PATIENCE), definition, old, new)
+    remote = RemoteClient(signer, PATIENCE)
+    own = own_reader(remote)
+    new = after_reset(None if stored is None else old, layer, remote, client.machines()) if reset else stack(old, layer)
+    values = {each: (values_for(old, each), values_for(new, each)) for each in client.machines()}
+    if not reset:
+        refuse_dropped_flags(layer, values.values())
+    changes, consequences = _plan(client, remote, definition, values, own)
     reinstalled = {}
     if is_listing := not (layer.values or layer.unset or reset):
         click.echo(_listing(new, client.machines()))
@@ -134,7 +142,8 @@ def _roll_out(
     if machines:
         sealed = SettingsFile(signer, new, list(changes))
         details = [*_grouped(changes), *consequences.lines([each for each in machines if changes[each]] or machines)]
-        client.start(_ordered_by(consequences, _proposal(title, machines, sealed, base, details)), options)
+        losses = find_losses(client.api, remote, {each: values[each] for each in machines}, own)
+        client.start(_ordered_by(consequences, losses, _proposal(title, machines, sealed, base, details)), options)
     elif not is_listing:
         click.echo("No machine would change.")
     for machine, problem in reinstalled.items():
@@ -144,18 +153,16 @@ def _roll_out(
             "name": machine.name,
             "has_changes": machine in machines or machine in reinstalled,
             "changes": lines,
-            "settings": {".".join(key): value.shown for key, value in _values(new, machine).items()},
+            "settings": {".".join(key): value.shown for key, value in values_for(new, machine).items()},
         }
         for machine, lines in changes.items()
     ]
 
 
 def _plan(
-    client: RolloutClient, remote: RemoteClient, definition: Definition, old: Sequence[Layer], new: Sequence[Layer]
+    client: RolloutClient, remote: RemoteClient, definition: Definition, values: Changes, own: OwnReader
 ) -> tuple[dict[Machine, tuple[str, ...]], Consequences]:
     """Return each machine's difference, and what that does to Kubernetes. Raises OperationError if it is refused."""
-    values = {each: (_values(old, each), _values(new, each)) for each in client.machines()}
-    own = own_reader(remote)
     check_subnet(values, own, [each["address"] or "" for each in client.api.status()["machines"]])
     changes = plan_changes(remote, values, own)  # first, because it asks all machines at once
     consequences = find_consequences(cluster_settings_of(client.machines()), definition, values, own)
@@ -163,11 +170,15 @@ def _plan(
     return changes, consequences
 
 
-def _ordered_by(consequences: Consequences, proposal: Proposal) -> Proposal:
+def _ordered_by(consequences: Consequences, losses: Losses, proposal: Proposal) -> Proposal:
     """Return the rollout with the backup and the order of the machines that its changes need."""
     masters_first = consequences.restarts_workers
     return replace(
-        proposal, canary=not masters_first, masters_first=masters_first, needs_backup=consequences.needs_backup
+        proposal,
+        details=[*proposal.details, *losses.lines],
+        canary=not masters_first,
+        masters_first=masters_first,
+        needs_backup=consequences.needs_backup or losses.needs_backup,
     )
 
 
@@ -214,7 +225,7 @@ def replace_layers(
     is_complete = last is None or last.target == base
     if last and not is_complete and not _is_halted(client):
         _warn_of_incomplete(last.title)
-    changes = {each: describe_difference(_values(old, each), _values(new, each)) for each in client.machines()}
+    changes = {each: describe_difference(values_for(old, each), values_for(new, each)) for each in client.machines()}
     behind = _behind(client, is_complete=is_complete)
     sealed = SettingsFile(signer, new, list(changes))
     machines = [each for each, lines in changes.items() if lines or each.name in behind]
@@ -233,7 +244,7 @@ def _warn_of_incomplete(title: str) -> None:
 
 def _listing(layers: Sequence[Layer], machines: Sequence[Machine]) -> str:
     """Format the applied settings of each machine, without the marks of a difference."""
-    added = {each: describe_difference({}, _values(layers, each)) for each in machines}
+    added = {each: describe_difference({}, values_for(layers, each)) for each in machines}
     lines = _grouped({each: tuple(line.removeprefix("+ ") for line in found) for each, found in added.items()})
     return "\n".join(["These settings are applied:", *lines]) if lines else "No settings are applied."
 
@@ -311,10 +322,6 @@ def _behind(client: RolloutClient, *, is_complete: bool) -> set[str]:
     if is_complete and summary and summary.has_completed and summary.status is Status.ABORTED:
         return names - changed  # after an abort, no machine catches up by itself
     return names & (failed if is_complete else changed)
-
-
-def _values(layers: Sequence[Layer], machine: Machine) -> Values:
-    return merge(each for each in layers if selects(each.selector, machine))
 
 
 def _title(file: Path | None, *, is_removal: bool) -> str:

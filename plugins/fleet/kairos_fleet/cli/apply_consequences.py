@@ -13,7 +13,8 @@ from kairos_core.interfaces.changes import Effect, MachineChange, SettingChange
 from kairos_core.interfaces.cluster_settings import ClusterSettings
 from kairos_fleet.apply.difference import OwnValues
 from kairos_fleet.apply.layers import Values, file_path
-from kairos_fleet.cli.apply_plan import PARALLEL, OwnReader
+from kairos_fleet.apply.limits import OwnReader
+from kairos_fleet.cli.apply_plan import PARALLEL
 from kairos_fleet.definition.record import Definition
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import EFFECTS
@@ -78,6 +79,11 @@ class Consequences:
             lines.append(_api_pause(sum(each.is_master for each in self.changes)))
         lines += dict.fromkeys(f"{each.name}: {each.consequence}." for each in self._all() if each.consequence)
         return [printable(line) for line in lines]
+
+    def losses(self) -> list[str]:
+        """Return those of the `lines` that are about removed or rewritten data."""
+        found = (each for each in self._all() if each.effect is Effect.BACKUP and each.consequence)
+        return list(dict.fromkeys(printable(f"{each.name}: {each.consequence}.") for each in found))
 
     def _all(self, *, of_masters: bool = False) -> list[SettingChange]:
         found = (changes for machine, changes in self.changes.items() if machine.is_master or not of_masters)

@@ -8,7 +8,7 @@ from kairos_core import ControlError
 from kairos_core.host.written_files import copy_of
 from kairos_fleet.apply.layers import Values, file_path
 from kairos_fleet.apply.sealing import KIND
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import FILES
 from kairos_sdk.errors import OperationError

@@ -1,20 +1,59 @@
-"""Decides what `kairos apply --reset` keeps: the outside copy, which `kairos backup mirror` sets up and no file has."""
+"""Decides what `kairos apply --reset` keeps: the outside copy, and the settings without which backups are deleted."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import click
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
-from kairos_fleet.apply.layers import Layer, is_below, stack
+from kairos_app.doctor.partial_config import SettingText
+from kairos_core import ControlError
+from kairos_fleet.apply.layers import Layer, Selector, is_below, stack
+from kairos_fleet.apply.limits import keeping_limits, limits_of
+from kairos_fleet.client.own_settings import own_reader
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.client.settings import FormerKeyError, open_layers
+from kairos_fleet.rollout.planning import Machine
+from kairos_fleet.settings import KEEP_ALL, LIMITS
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite_settings import SECTION
 
 _PATH = tuple(SECTION.split("."))
+
+
+def after_reset(
+    layers: Sequence[Layer] | None, new: Layer, remote: RemoteClient, machines: Sequence[Machine]
+) -> list[Layer]:
+    """Return what a reset leaves of some settings, with a new layer on top. `layers` is None if they are unknown."""
+    present = _reported_limits(remote, machines) if layers is None else layers
+    kept, names = keeping_limits(kept_by_reset(present), present, machines, own_reader(remote))
+    for name in names:
+        key = tuple(name.split("."))
+        if key not in new.values and not is_below(key, new.unset):
+            click.echo(f"The reset keeps {name}, because a lower value deletes backups. To remove it: --unset {name}")
+    return stack(kept, new)
+
+
+def _reported_limits(remote: RemoteClient, machines: Sequence[Machine]) -> list[Layer]:
+    """Return the highest value that any machine has for each limit, as a setting for all machines."""
+    highest: dict[str, int] = {}
+    silent = {each.name for each in machines}
+    for machine in machines:
+        with suppress(ControlError):
+            limits = limits_of({}, remote.limits(machine))
+            highest = {name: max(limits[name], highest.get(name, 0)) for name in LIMITS if name != KEEP_ALL}
+            silent.discard(machine.name)
+    if silent:
+        names = printable(", ".join(sorted(silent)))
+        click.echo(
+            f"Warning: a higher p2p.retention on {names} is unknown, and would end. That deletes backups.", err=True
+        )
+    values = {tuple(name.split(".")): SettingText(str(value), str(value)) for name, value in highest.items()}
+    return [Layer(Selector(), values)]
 
 
 def kept_by_reset(layers: Sequence[Layer]) -> list[Layer]:

@@ -9,7 +9,7 @@ from kairos_app.doctor.partial_config import read_values
 from kairos_core.net.vpn_settings import DEFAULT_SUBNET
 from kairos_fleet.apply.difference import OwnValues
 from kairos_fleet.apply.layers import Values
-from kairos_fleet.cli.apply_plan import OwnReader
+from kairos_fleet.apply.limits import OwnReader
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.errors import OperationError
 

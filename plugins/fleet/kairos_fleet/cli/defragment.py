@@ -11,7 +11,7 @@ from kairos_app.cli.options import api_option
 from kairos_app.cli.progress import timeout_option
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError
-from kairos_fleet.cli.remote_client import LONGEST_WAIT, RemoteClient
+from kairos_fleet.client.remote import LONGEST_WAIT, RemoteClient
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.etcd.space import COMMAND, FULL, LOW, Space, read_space
 from kairos_fleet.remote.request import Query

@@ -21,7 +21,7 @@ from kairos_app.cli.options import api_option, complete_nodes
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
 from kairos_core import ControlError, Finding, Severity
-from kairos_fleet.cli.remote_client import RemoteClient
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.client.rollouts import RolloutClient
 from kairos_fleet.files import private
 from kairos_fleet.remote.request import MAX_LINES, Query

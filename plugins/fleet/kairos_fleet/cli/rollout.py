@@ -24,13 +24,14 @@ from kairos_fleet.client.rollouts import (
     waiting_options,
 )
 from kairos_fleet.client.supported_versions import refuse_old_undo
-from kairos_fleet.definition.record import KUBERNETES
+from kairos_fleet.definition.record import KUBERNETES, SETTINGS
 from kairos_fleet.recovery.restore import undo_by_restore
 from kairos_fleet.rollout.activities import KIND as ROLLOUT
 from kairos_fleet.rollout.order import Mode, Order, key_of
 from kairos_fleet.rollout.summary import Status, Summary, halt_advice, pending_advice, step_name
 from kairos_sdk.errors import OperationError
 from kairos_sdk.text import format_age
+lazy from kairos_fleet.cli.undo_settings import undo_settings
 
 _OPEN = (Status.RUNNING, Status.PAUSED, Status.HALTED)
 
@@ -161,13 +162,16 @@ def undo(kind: str | None, api: str | None, **options: Any) -> None:
     """Take the machines back to what they had before a rollout, in turns.
 
     After a new minor version of Kubernetes or of etcd, this restores the last backup of the previous one. With an
-    external database, it asks you to restore your dump of that.
+    external database, it asks you to restore your dump of that. An undo of settings keeps the objects of manifests,
+    and a higher p2p.retention.
     """
     client = RolloutClient(ApiClient(api))
     order = upgrade_to_undo_again(client, kind) or _select(client, kind)[0]
     chosen = Options(**options)
     refuse_old_undo(client, order)
-    if not undo_by_restore(client, order, chosen):
+    if order.kind == SETTINGS:
+        undo_settings(client, order, chosen)
+    elif not undo_by_restore(client, order, chosen):
         client.undo(order, chosen)
 
 

@@ -12,7 +12,7 @@ from kairos_app.api.retries import retry_read
 from kairos_app.cli.signing import Signer
 from kairos_app.cli.token_key import own_keys
 from kairos_core import PeerId
-from kairos_fleet.apply.layers import Layer, Selector
+from kairos_fleet.apply.layers import Layer, Selector, Values, merge
 from kairos_fleet.apply.sealing import SealedLayer, blob_of, read_layers, seal_layers
 from kairos_fleet.client.backups import BackupClient
 from kairos_fleet.rollout.planning import Machine
@@ -27,6 +27,11 @@ class FormerKeyError(OperationError):
 def selects(selector: Selector, machine: Machine) -> bool:
     """Return True if the settings with this selector are for a machine."""
     return selector.matches(machine.peer, is_master=machine.is_master, site=machine.site)
+
+
+def values_for(layers: Sequence[Layer], machine: Machine) -> Values:
+    """Return the settings that a machine gets from these layers."""
+    return merge(each for each in layers if selects(each.selector, machine))
 
 
 class SettingsFile:

@@ -180,6 +180,10 @@ class Definitions:
             return {}
         return {"settings": encode(await asyncio.to_thread(observer.master_settings.effective))}
 
+    async def serve_settings_target(self, stream: Stream, request: Message) -> Message:
+        """Tell a master that is about to start which applied settings are in force."""
+        return {"target": self.current().settings}
+
     def _recorded(self) -> Definition | None:
         """Return the newest definition that a master of this cluster has published, or None."""
         cluster = self._host.cluster

@@ -17,7 +17,7 @@ from kairos_fleet.backup.record import Break, Record
 from kairos_fleet.offsite.cluster_file import split_cluster_file
 from kairos_sdk.errors import OperationError
 from kairos_sdk.offsite.index import Index, IndexKey, cluster_directory, delete_old_indexes, read_index, write_index
-from kairos_sdk.offsite.retention import retained
+from kairos_sdk.offsite.retention import CopyRetention, retained
 from kairos_sdk.offsite.store import Store, StoredFile
 from kairos_sdk.offsite_settings import OffsiteSettings
 from kairos_sdk.retention import RetentionSettings
@@ -125,11 +125,24 @@ def is_superseded(entry: Entry, newest: Entry, unix_now: float) -> bool:
 
 
 class Copy:
-    """A copy as its writer sees it. `cluster_uid` is the result of `claim_copy`. All methods raise KairosError."""
+    """A copy as its writer sees it. `cluster_uid` is the result of `claim_copy`. All methods raise KairosError.
 
-    def __init__(self, store: Store, settings: OffsiteSettings, cluster_uid: str, retention: RetentionSettings) -> None:
+    It keeps what its index has kept, unless this machine `once_had` those settings. An old disk, or a cluster that was
+    rebuilt from an old backup, has lower ones although the user has not lowered them.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        settings: OffsiteSettings,
+        cluster_uid: str,
+        retention: RetentionSettings,
+        once_had: CopyRetention | None = None,
+    ) -> None:
         self._store = store
-        self._retention = retention
+        self.retention = CopyRetention(retention, settings.keep_all)
+        """The settings that count. `add` may raise them."""
+        self._once_had = once_had
         self._settings = settings
         self._uid = cluster_uid
         self._key = IndexKey.from_settings(settings)
@@ -139,6 +152,8 @@ class Copy:
         """Upload a backup and the cluster's file unless they are there, and then write the index."""
         search = await read_index(self._store, self._uid, KIND, self._key)
         previous = search.index
+        stored = previous.content.get("retention") if previous else None
+        self.retention = self.retention.at_least(stored, once_had=self._once_had)
         entry = self._entry(record)
         known = entries_of(previous)
         if known and is_superseded(entry, known[0], unix_now):
@@ -153,10 +168,11 @@ class Copy:
         # A lost file must not take the place of a backup that still exists. A listing may be outdated, so ask again.
         unlisted = [each.file for each in earlier if each.file not in present]
         lost = [name for name in unlisted if not await self._store.verify(name, files[name])]
-        recent = RECENT_WITH_KEEP_ALL if self._settings.keep_all else RECENT
-        kept = kept_entries([entry, *(each for each in earlier if each.file not in lost)], recent, self._retention)
+        recent = RECENT_WITH_KEEP_ALL if self.retention.keep_all else RECENT
+        existing = [entry, *(each for each in earlier if each.file not in lost)]
+        kept = kept_entries(existing, recent, self.retention.counts)
 
-        content: dict[str, object] = {"backups": [asdict(each) for each in kept]}
+        content: dict[str, object] = {"backups": [asdict(each) for each in kept], "retention": self.retention.to_json()}
         named = {each.file: files[each.file] for each in kept}
         if self._settings.cluster_file:
             data, signature = split_cluster_file(self._settings.cluster_file.get_secret_value())
@@ -176,7 +192,7 @@ class Copy:
 
     async def delete(self, expired: Collection[str]) -> None:
         """Delete expired files, and old indexes, unless the settings forbid it."""
-        if self._settings.keep_all:
+        if self.retention.keep_all:
             return
         for name in sorted(expired):
             await self._store.delete(name)

@@ -18,11 +18,14 @@ from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
 from kairos_fleet.offsite.copy import Copy, Outcome, possible_breaks
 from kairos_fleet.offsite.expectation import TOPIC
+from kairos_fleet.offsite.highest_retention import HighestRetention
 from kairos_fleet.offsite.report import MAX_TEXT, Report
 from kairos_fleet.offsite.setup_files import SetupFiles
+from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.offsite.destination import Destination
 from kairos_sdk.offsite.index import IndexKey, with_index_key
 from kairos_sdk.offsite.ownership import claim_copy, require_copy
+from kairos_sdk.offsite.retention import CopyRetention
 from kairos_sdk.offsite.store import Store
 from kairos_sdk.offsite.writer_queue import WriterQueue
 from kairos_sdk.offsite_owner import copy_owner
@@ -64,6 +67,8 @@ class Writer:
         self._me = backups.host.me.peer
         self._settings = with_index_key(settings, backups.host)
         self._cluster_uid = cluster_uid
+        holdings = backups.holdings
+        self._highest = HighestRetention(holdings.directory, CopyRetention(holdings.retention, settings.keep_all))
         self._copied: Record | None = None
         self._queue = WriterQueue(self._host, TOPIC, settings, longest_pause=LAST_RETRY)
         self._report = replace(Report.from_json(self._queue.entry), destination=clean(settings.destination, MAX_TEXT))
@@ -73,6 +78,7 @@ class Writer:
         self._compare_with_setup()
         self._report = replace(self._report, progress="")  # a restart has ended that upload
         await self._queue.wait_for_others()
+        await finish_in_thread(self._highest.load)
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(None if self._is_check_due() else self._time_to_check()):
@@ -143,7 +149,7 @@ class Writer:
             if self._report.backup:
                 await require_copy(store)
             name = await claim_copy(store, record.snapshot.cluster_uid, owner, IndexKey.from_settings(settings))
-            copy = Copy(store, settings, name, self._backups.holdings.retention)
+            copy = Copy(store, settings, name, self._backups.holdings.retention, self._highest.value)
             files = SetupFiles(self._host, store, settings, name)
             if self._release:
                 files.include_release(self._release.files_for(record.targets or {}), self._release.store)
@@ -151,6 +157,8 @@ class Writer:
             if is_check:  # first, because `add` hides the damage that it repairs
                 self._note(damaged=await copy.check(secrets.choice), checked=int(self._now()))
             outcome = await copy.add(record, fetch, self._now())
+            if outcome.serials:
+                await finish_in_thread(self._highest.note_write)
             self._backups.holdings.outside = possible_breaks(outcome.earlier)
             if outcome.lost:
                 self._note(damaged=f"{outcome.lost[0]} is missing", checked=int(self._now()))
@@ -170,7 +178,8 @@ class Writer:
     async def _delete(self, copy: Copy, outcome: Outcome, files: SetupFiles) -> None:
         try:
             await copy.delete(outcome.expired)
-            await files.delete_expired()
+            if not copy.retention.keep_all:
+                await files.delete_expired()
             self._note(undeleted="")
         except KairosError as error:  # the copy is complete all the same
             self._note(undeleted=clean(str(error), MAX_TEXT))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -15,7 +16,10 @@ import click
 from kairos_core import ControlError, PeerId, Snapshot
 from kairos_core.version import release_order
 from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
+from kairos_fleet.apply.limits import keeping_limits
+from kairos_fleet.client.own_settings import PATIENCE, own_reader
 from kairos_fleet.client.release_upload import send_release
+from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.client.rollouts import POLL, Proposal, RolloutClient, order_for
 from kairos_fleet.client.settings import SettingsFile, open_layers
 from kairos_fleet.client.supported_versions import version_problem
@@ -26,6 +30,7 @@ from kairos_fleet.recovery.outside_release import OutsideRelease
 from kairos_fleet.recovery.session import MissingReleaseError, Session, Source
 from kairos_fleet.rollout.drain_losses import general_warning
 from kairos_fleet.rollout.order import Order
+from kairos_fleet.rollout.planning import Machine as RolloutMachine
 from kairos_fleet.rollout.planning import plan_batches
 from kairos_fleet.rollout.summary import Status
 from kairos_sdk.errors import OperationError
@@ -300,11 +305,27 @@ class Rollback:
                 return
         elif target == self.current.settings and is_readable and not self._is_unfinished(SETTINGS):
             return
-        file = SettingsFile(signer, with_successors(layers, self._client.successors), machines)
+        file = SettingsFile(signer, self._with_present_limits(layers, machines), machines)
         title = "Return to the settings of the backup"
         previous = self.current.settings
         proposal = Proposal(kind=SETTINGS, title=title, machines=(), target=file.target, previous=previous)
         self._sign(proposal, origin, masters, str(file.upload()))
+
+    def _with_present_limits(self, layers: Sequence[Layer], machines: Sequence[RolloutMachine]) -> list[Layer]:
+        """Return the backup's settings for these machines, except for those that would delete backups."""
+        signer = self._session.signer
+        successors = self._client.successors
+        present = []
+        last = self._client.orders().get(SETTINGS)
+        for target in (self.current.settings, last.target if last else {}):  # some machines may have either
+            with suppress(OperationError):  # only lost machines had the file
+                present.append(with_successors(open_layers(signer, target)[0], successors))
+        kept = with_successors(layers, successors)
+        for each in filter(None, present):
+            kept, names = keeping_limits(kept, each, machines, own_reader(RemoteClient(signer, PATIENCE)))
+            for name in names:
+                self._session.say(f"{name} stays as it is, because the backup's value would delete backups.")
+        return kept
 
     def _sign(self, proposal: Proposal, origin: str, masters: Collection[PeerId], source: str = "") -> None:
         followers = (each for each in self._client.machines() if proposal.kind in each.accepts or each.peer in masters)

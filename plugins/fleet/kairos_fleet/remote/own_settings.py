@@ -17,9 +17,11 @@ from pathlib import Path
 from typing import Any
 
 from kairos_core import JobHost
-from kairos_core.host.files import read_documents
+from kairos_core.host.files import APPLIED_SETTINGS, read_documents
+from kairos_core.system.files import is_present
 from kairos_core.version import __version__
 from kairos_fleet.files import write_file
+from kairos_fleet.settings import LIMITS
 from kairos_sdk.errors import OperationError
 from kairos_sdk.service.supervisor import complete_program
 
@@ -43,6 +45,14 @@ async def own_settings(host: JobHost) -> AsyncGenerator[list[Any]]:
                 await asyncio.to_thread(write_file, cache, json.dumps({key: settings}).encode())
     for each in settings:
         yield each
+
+
+async def limits_in_force(host: JobHost) -> AsyncGenerator[list[Any]]:
+    """Yield each name and value of the `LIMITS` in this machine's own or applied settings. Raises KairosError."""
+    applied = host.state_directory / APPLIED_SETTINGS
+    for name, value in await _run_config([*host.config_paths, *([str(applied)] if is_present(applied) else [])]):
+        if name in LIMITS:
+            yield [name, value]
 
 
 def _key(paths: Sequence[str]) -> str:

@@ -40,7 +40,8 @@ class Query:
     """A request for a machine's log, findings, support bundle or own settings.
 
     `subject` is "agent" or "engine" for a log, "doctor" for the findings, "bundle", or "settings". Those in `REPAIRS`
-    are the steps of `kairos cluster defragment`. "files" asks which of the `paths` have files that are not from Kairos.
+    are the steps of `kairos cluster defragment`. "files" asks which of the `paths` have files that are not from Kairos,
+    and "objects" what Kubernetes has deployed from them. "limits" asks for the settings that keep backups.
     """
 
     subject: str
@@ -75,7 +76,7 @@ class Query:
 
 
 _ABILITIES = {"agent": ("logs",), "engine": ("logs",), "doctor": ("doctor",), "bundle": ("doctor", "logs")}
-_ABILITIES |= dict.fromkeys(("settings", "files"), ("settings",))
+_ABILITIES |= dict.fromkeys(("settings", "files", "objects", "limits"), ("settings",))
 _ABILITIES |= dict.fromkeys(REPAIRS, ("restart",))  # etcd pauses, as in a restart
 _DESCRIPTIONS = {
     "agent": "the agent's log",
@@ -84,6 +85,8 @@ _DESCRIPTIONS = {
     "bundle": "a support bundle",
     "settings": "the settings in this machine's own files",
     "files": "which files p2p.files would replace",
+    "objects": "which objects the manifests have",
+    "limits": "the settings that keep backups",
     "etcd-shrink": "the size of etcd after defragmenting it",
     "etcd-disarm": "the size of etcd after ending its alarm",
 }

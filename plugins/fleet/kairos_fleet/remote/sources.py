@@ -15,8 +15,9 @@ from typing import Any
 
 from kairos_app.doctor.agent_log import agent_log
 from kairos_core import JobHost
+from kairos_core.host.deployed_manifests import DeployedManifests
 from kairos_core.host.written_files import WrittenFiles
-from kairos_fleet.remote.own_settings import own_settings
+from kairos_fleet.remote.own_settings import limits_in_force, own_settings
 from kairos_fleet.remote.request import MAX_BUNDLE, MAX_FINDINGS, MAX_LINE, Query
 from kairos_sdk.errors import OperationError, disk_errors
 from kairos_sdk.service.supervisor import complete_program
@@ -41,6 +42,10 @@ def read(host: JobHost, query: Query) -> AsyncGenerator[Any]:
         return own_settings(host)
     if query.subject == "files":
         return _foreign_files(host, query)
+    if query.subject == "objects":
+        return _deployed_objects(host, query)
+    if query.subject == "limits":
+        return limits_in_force(host)
     return _log(host, query) if query.subject in ("agent", "engine") else _doctor(host, query.subject == "bundle")
 
 
@@ -74,6 +79,15 @@ async def _foreign_files(host: JobHost, query: Query) -> AsyncGenerator[str]:
     for path in query.paths:
         if await asyncio.to_thread(written.is_foreign, path):
             yield path
+
+
+async def _deployed_objects(host: JobHost, query: Query) -> AsyncGenerator[list[str]]:
+    deployed = DeployedManifests(host.state_directory)
+    for path in query.paths:
+        with disk_errors(f"read {path}"):
+            names = await asyncio.to_thread(deployed.objects, path)
+        for name in names:
+            yield [path, name[:MAX_LINE]]
 
 
 async def _doctor(host: JobHost, with_bundle: bool) -> AsyncGenerator[dict[str, Any]]:

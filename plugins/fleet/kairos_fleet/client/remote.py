@@ -22,6 +22,9 @@ from kairos_sdk.findings import read_details
 LONGEST_WAIT = 600.0
 """Seconds that a whole answer may take, unless it follows a log."""
 
+MAX_OBJECTS = 10_000
+"""Objects that are read of one master's manifests."""
+
 _FIELDS = ("check", "verdict", "message", "remedy")
 
 
@@ -60,12 +63,24 @@ class RemoteClient:
 
     def own_settings(self, machine: Machine) -> dict[str, Any]:
         """Return the settings in a machine's own files, as `kairos config` shows them. A list's item is `NAME[0]`."""
-        with closing(self._items(machine, Query(subject="settings"))) as items:
-            found = list(islice(items, MAX_SETTINGS + 1))
+        return dict(self._pairs(machine, Query(subject="settings"), MAX_SETTINGS))
+
+    def limits(self, machine: Machine) -> dict[str, Any]:
+        """Return the settings that keep backups on a machine, whether they are its own or applied."""
+        return dict(self._pairs(machine, Query(subject="limits"), MAX_SETTINGS))
+
+    def deployed_objects(self, machine: Machine, paths: Sequence[str]) -> dict[str, list[str]]:
+        """Return the objects that a master has deployed from the manifest at each path."""
+        found = self._pairs(machine, Query(subject="objects", paths=paths), MAX_OBJECTS)
+        return {path: [str(name) for each, name in found if each == path] for path in paths}
+
+    def _pairs(self, machine: Machine, query: Query, limit: int) -> list[tuple[str, Any]]:
+        with closing(self._items(machine, query)) as items:
+            found = list(islice(items, limit + 1))
         is_valid = all(isinstance(each, list) and len(each) == 2 and isinstance(each[0], str) for each in found)
-        if not is_valid or len(found) > MAX_SETTINGS:
+        if not is_valid or len(found) > limit:
             raise OperationError("the remote machine's answer is not valid")
-        return {name: _bounded(value) for name, value in found}
+        return [(name, _bounded(value)) for name, value in found]
 
     def foreign_files(self, machine: Machine, paths: Sequence[str]) -> list[str]:
         """Return those of the paths at which a machine has a file that is not from Kairos."""
