@@ -89,7 +89,7 @@ async def test_restores_and_a_growth_keep_the_database_on_its_disk(forks):
         assert machine.path("/var/log/my-k3s.log").stat().st_size
         for former in cluster.workers:
             assert (await former.status())["me"]["role"].startswith("master")
-            assert list(former.machine.path(DISK).glob("kairos.until-*"))
+            assert list(former.machine.path(DISK).glob("kairos.previous.until-*"))
 
 
 async def test_restores_work_with_a_disk_for_etcd_alone_and_after_a_rotation_of_the_token(forks):
