@@ -1,7 +1,9 @@
 """The command `kairos rollout undo`, for a rollout of settings. It keeps the objects and the backups."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 from kairos_app.cli.output import printable
 from kairos_app.cli.signing import Signer
@@ -25,16 +27,20 @@ def undo_settings(client: RolloutClient, order: Order, options: Options) -> None
     """Return the machines to their settings before a rollout. Raises KairosError."""
     proposal = client.proposal_to_undo(order)
     signer = Signer.require(client.api, "read or change the applied settings")
+
+    def read(target: Mapping[str, Any]) -> list[Layer]:
+        return with_successors(open_layers(signer, target)[0], client.successors)
+
     try:
-        earlier, completed, later = (
-            with_successors(open_layers(signer, each or {})[0], client.successors)
-            for each in (proposal.target, proposal.previous, order.target)
-        )
+        earlier = read(proposal.target)
+        later = completed = read(proposal.previous or {})
     except OperationError as error:
         raise OperationError(
             f"nothing was changed, because it is unknown what the undo would delete: {error}. Put the settings that "
             "you want into a file, and run: kairos apply FILE --reset"
         ) from None
+    with suppress(OperationError):  # a rollout may have halted before any machine got its file
+        later = read(order.target)
     machines = client.machines()
     remote = RemoteClient(signer, PATIENCE)
     own_of = own_reader(remote)

@@ -20,6 +20,12 @@ from kairos_sdk.errors import OperationError
 from plugins.fleet.tests.rollout.fake_cluster import state_of, target_of
 
 
+@pytest.fixture(autouse=True)
+def undo_without_files(monkeypatch):
+    """The targets of the fake action name no files of settings, so an undo has none to compare."""
+    monkeypatch.setattr(commands, "undo_settings", RolloutClient.undo)
+
+
 async def test_a_machine_that_joins_after_a_rollout_is_undone_gets_the_previous_state(cluster):
     assert await cluster.start() == ""
     assert (cluster.log, cluster.versions(), cluster.cordoned) == (["m1", "m2", "w1", "w2"], [2] * 4, set())
