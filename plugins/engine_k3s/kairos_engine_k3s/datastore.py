@@ -192,7 +192,9 @@ class K3sDatastore(Datastore):
                         files.check_space(place, _COPIES)
                     await self._replace(files, snapshot, launch)
             except EngineError as error:
-                raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with SQLite.") from None
+                await self._recover()  # it decides which data stays
+                datastore = "etcd" if server.kind == "etcd" else "SQLite"
+                raise EngineError(f"{str(error).rstrip('.')}. The cluster continues with {datastore}.") from None
             finally:
                 await finish_in_thread(delete_tree, scratch, ignore_errors=True)
                 await self._recover()  # k3s must accept no write into data that will be undone
