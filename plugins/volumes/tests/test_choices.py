@@ -6,7 +6,7 @@ import re
 import pytest
 from kairos_volumes.backup.copies import rank_holders
 from kairos_volumes.catalog.backups import Backup
-from kairos_volumes.cli.choices import choose_backup, choose_node
+from kairos_volumes.cli.choices import Doubt, choose_backup, choose_node, choose_replacement
 from kairos_volumes.cluster.groups import taken_paths
 from kairos_volumes.places import place_of
 from kairos_volumes.record import Record
@@ -263,3 +263,14 @@ def test_the_owner_comes_first_then_a_holder_that_takes_pods():
 def test_an_impossible_choice_of_node_is_explained(name, words):
     with pytest.raises(ControlError, match=words):
         choose_node(volume(1), [node(2, takes_pods=False), node(3, name="node-2", takes_pods=False)], name, ())
+
+
+def test_a_repeated_rebuild_takes_the_newest_backup_unless_that_is_doubtful():
+    older, newest = backup(1, 10, frozen_ms=1), backup(1, 20, frozen_ms=1)
+    assert choose_replacement(volume(2), [older, newest, EARLIER]) == newest
+    assert choose_replacement(volume(2), [EARLIER]) is None
+    for fields in ({"missing": "a file"}, {"break_reason": "it is empty", "before_break": older.record.id}):
+        doubtful = backup(1, 20, frozen_ms=1, **fields)
+        with pytest.raises(Doubt) as raised:
+            choose_replacement(volume(2), [older, doubtful])
+        assert list(raised.value.candidates.values()) == [older, doubtful]
