@@ -157,8 +157,8 @@ class Deployment:
             await self._plan_masters(config, bridge, has_cluster=has_cluster)
             changing = await self._choose_changes(config, bridge, has_cluster=has_cluster)
             self._confirm(changing, config)
-            files = {each: self._files[each] for each in changing}
-            moving_masters = await plan_new_addresses(files, bridge, yes=self._options.yes)
+            may_move = has_cluster and self._options.update
+            address_change = await plan_new_addresses(self._files if may_move else {}, bridge, yes=self._options.yes)
             if has_cluster and not all(map(is_installed, changing)):
                 self._inventories = await read_master_inventories(bridge)
             kept = await ClusterRelease.read(bridge) if has_cluster else ClusterRelease()
@@ -172,10 +172,10 @@ class Deployment:
         if any(machine.is_local for machine in changing):
             await bridge.stop()  # the agent needs the usual port and socket, and the bridge then chooses others
         repaired = [each for each in changing if self._options.update and _is_broken(each)]
-        await self._install(changing, config, bridge, is_at_once=bool(moving_masters))
+        await self._install(changing, config, bridge, is_at_once=address_change is not None)
         await bridge.start()
-        if moving_masters:
-            await restart_etcd(moving_masters, bridge, self._options.timeout)
+        if address_change:
+            await restart_etcd(address_change, bridge, self._options.timeout)
         if not has_cluster and len(self._machines) < config.summary.nodes_to_start:
             await wait_for_other_machines(self._machines, config.summary.nodes_to_start)
         blank = [machine for machine in changing if has_cluster and not is_installed(machine)]

@@ -108,6 +108,28 @@ async def test_three_masters_can_leave_a_vpn_that_stays_but_only_together(site):
     await eventually(partial(require_plain_nodes, site, masters=3), TIMEOUT)
 
 
+async def test_an_interrupted_change_of_the_addresses_continues_with_the_data_of_the_last_master(site):
+    await add_machines(site)
+    site.publish_fake_k3s()
+    await site.sh("kairos deploy --masters 3 pi-1 pi-2 pi-3")
+    await site.add("pi-4")
+    await site.sh("kairos deploy pi-4")
+    file = site.file(".config/kairos/kairos.yaml")
+    file.write_text(file.read_text().replace("  vpn:\n", "  vpn:\n    use: false\n"))
+    update = "kairos deploy --update --yes --timeout 3m pi-1 pi-2 pi-3 pi-4"
+
+    obstacles = [each.path("/etc/kairos/kairos.yaml.new") for each in site.machines[1:]]
+    for each in obstacles:
+        each.symlink_to("/missing/file")
+    for each in obstacles:  # one, two and three masters have the new file
+        failed = await site.sh(update, check=False)
+        assert (failed.code, "Run the command again to continue" in failed.stderr) == (1, True), failed.stderr
+        each.unlink()
+
+    assert "with the data that is now on pi-3" in (await site.sh(update)).stdout
+    assert "all 4 machines are ready" in (await site.sh("kairos status")).stdout
+
+
 async def install_postgresql(site):
     shutil.copytree(CHART, site.file("chart"))
     await site.sh(f"helm install orders ./chart --set image={IMAGE} --wait --timeout {TIMEOUT:.0f}s")
