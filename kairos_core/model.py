@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from functools import lru_cache
@@ -279,6 +280,9 @@ class Inbound:
     `api` are the ports that clients and joining nodes use at an elastic IP.
     `has_custom_cni` means that the user installs the pod network, so that `ports` lacks those of its tunnels.
     `bindings` are the settings that choose an address or an interface for traffic between nodes, each with its value.
+    A value of `DEFAULT_ROUTE` stands for the interface of the default route. `bound_ports` has the ports that such a
+    setting moves, unless it moves all. `commands` are the first words of Kubernetes' own processes, such as "k3s
+    agent"; the firewall also closes every other TCP port on which they listen.
     `server_port` is the port that a master reports as `EngineStatus.port`, and so the one in `Join.server`.
     """
 
@@ -288,7 +292,11 @@ class Inbound:
     _: KW_ONLY
     has_custom_cni: bool = False
     bindings: tuple[tuple[str, str], ...] = field(default=(), compare=False)
+    bound_ports: Mapping[str, tuple[str, ...]] = field(default_factory=dict, compare=False)
+    commands: tuple[str, ...] = field(default=(), compare=False)
     server_port: int = field(default=API_PORT, compare=False)
+
+    DEFAULT_ROUTE: ClassVar[str] = "(the default route)"
 
 
 @dataclass(frozen=True, slots=True)

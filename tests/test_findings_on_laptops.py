@@ -33,8 +33,7 @@ ON_REQUEST = ("kairos_app/cli/diagnosis/doctor_requests.py", "kairos_failover/ri
 IN_THE_BRIDGE = {
     "kairos_app/builtin/machine_health/": "machine-health",
     **{
-        f"kairos_apps/{name}.py": "apps"
-        for name in ["closed_domains", "entry", "job", "lan_only", "listing", "master", "plan", "states"]
+        f"kairos_apps/{name}.py": "apps" for name in ["entry", "job", "lan_only", "listing", "master", "plan", "states"]
     },
     "kairos_fleet/": "fleet",
     "kairos_images/": "images",
@@ -45,6 +44,7 @@ IN_THE_BRIDGE = {
 """The modules whose findings a job reads from the ledger."""
 
 FROM_A_MASTER = {
+    "kairos_app/builtin/firewall/refusals.py": "p2p.vpn.firewall",
     "kairos_apps/load_balancers.py": "load-balancers",
     "kairos_apps/service_ports.py": "service-ports",
     "kairos_apps/zones.py": "zones",

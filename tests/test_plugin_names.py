@@ -37,6 +37,7 @@ SAME_WORD = {
     "service/shown_values.py": {"sqlite"},  # the scheme of a datastore's URL
     # kinds of Kubernetes that others install, also where no plugin for them is installed
     "engine/distributions.py": {"k3s", "k3s-agent", "k0s", "k0scontroller", "k0sworker", "kubeadm", "kubelet"},
+    "firewall/settings.py": {"apps"},  # a section of the configuration
     "host/lan_interfaces.py": {"wireguard"},  # a kind of link
     "overlay/entries.py": {"vpn"},  # a topic of the ledger
     "trust/approvals.py": {"vpn"},  # a topic of the ledger

@@ -36,7 +36,6 @@ from kairos_core.registry.builtin_names import (
     overlay_port,
     overlay_settings,
     uses_multicast_dns,
-    wants_firewall,
 )
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.providers import Kind
@@ -47,10 +46,12 @@ from kairos_core.system import is_root
 from kairos_sdk.engine.os_version import examine_os_version
 from kairos_sdk.firewall.guest_port import examine_guest_port
 from kairos_sdk.firewall.iptables import read_all_rules
+from kairos_sdk.firewall.open_cards import with_open_cards
 from kairos_sdk.firewall.port_filter import port_filter_of
 from kairos_sdk.firewall.required_ports import MDNS, examine_firewall, openings_of
 from kairos_sdk.firewall.reserved_ports import node_addresses
-from kairos_sdk.firewall.rules import examine_closed, is_of_kairos
+from kairos_sdk.firewall.rule_checks import examine_closed
+from kairos_sdk.firewall.rules import is_of_kairos
 from kairos_sdk.host.kairos_os import is_kairos_os
 from kairos_sdk.host.listening_ports import Port, check_ports
 from kairos_sdk.host.nftables import find_nft
@@ -222,12 +223,13 @@ def examine_kubernetes_ports(
 ) -> Iterator[Finding]:
     """Yield findings on whether Kubernetes' ports are reachable only through the VPN, and pods at all."""
     if previews:
-        ports = port_filter_of(config, plugins, previews)
-        has_firewall = wants_firewall(config) and ports.is_effective
+        ports = with_open_cards(port_filter_of(config, plugins, previews), has_other_nodes=True)
+        has_firewall = ports.closes_kubernetes
         if has_firewall:
             yield examine_closed(ports, machine.ruleset, has_nft=machine.has_nft)
         if ports.interface and ports.inbound.has_custom_cni:
-            filtered = ports.uplinks(machine.lan, None) if has_firewall else ()
+            admitted = {each.interface for each in ports.open_cards if each.routes_pods}
+            filtered = set(ports.uplinks(machine.lan, None)) - admitted if has_firewall else ()
             yield from examine_native_routing(ports, all_routes(), filtered)
 
 

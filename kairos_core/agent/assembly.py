@@ -32,7 +32,6 @@ from kairos_core.registry.builtin_names import (
     DEFAULT_OFFERS,
     FIREWALL_JOB,
     FIREWALL_PLUGIN,
-    has_default_firewall,
     is_used_by_kubernetes,
     runs_over_overlay,
     switches,
@@ -265,8 +264,6 @@ def _lacking_features(config: Config, plugins: PluginRegistry, offers: Sequence[
     if "dns" in lacking and p2p.dns:  # by default, names depend on the plugin
         reason = disabled.get("dns", "the job 'names' is not installed or not in p2p.plugins.jobs")
         yield f"DNS names are enabled (p2p.dns), but {reason}"
-    if "overlay" in lacking and kind == "node" and wants_firewall(config) and not has_default_firewall(config):
-        yield "p2p.vpn.firewall is on, but this node has no VPN, so Kubernetes' ports stay open"
     passive = {"port-mapping"} if is_on["relaying"] else {"port-mapping", "relaying"}
     can_find = any(offer.kind is Kind.DISCOVERY and offer.feature not in passive for offer in offers)
     if not can_find and not p2p.peers and p2p.plugins.discovery != ():  # an empty list is intentional

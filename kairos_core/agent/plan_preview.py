@@ -138,6 +138,8 @@ def closed_ports_of(config: Config, plugins: PluginRegistry, roles: Iterable[tup
             _union(each.api for each in inbounds),
             has_custom_cni=any(each.has_custom_cni for each in inbounds),
             bindings=tuple(dict.fromkeys(chain.from_iterable(_bindings_of_user(*each) for each in listed))),
+            bound_ports={name: _bound_ports(inbounds, name) for each in inbounds for name, _ in each.bindings},
+            commands=_union(each.commands for each in inbounds),
         ),
         endpoints=_union((elastic_ips(config), filter(None, (plan.attachment.endpoint for plan, _ in listed)))),
         vpn_networks=(str(vpn.pool),) if vpn else (),
@@ -154,6 +156,11 @@ def _bindings_of_user(plan: NodePlan, inbound: Inbound) -> Iterator[tuple[str, s
         is_placeholder = first.startswith("<")
         if first and not is_placeholder and first not in (place.node_ip, place.interface, place.endpoint):
             yield setting, first
+
+
+def _bound_ports(inbounds: Iterable[Inbound], setting: str) -> tuple[str, ...]:
+    """Return the ports that a setting moves, in the roles that have it."""
+    return _union(each.bound_ports.get(setting, each.ports) for each in inbounds if setting in dict(each.bindings))
 
 
 def _union(groups: Iterable[Iterable[str]]) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
+from kairos_core.config.applied_keys import with_usual_keys
 from kairos_core.config.dotted_keys import nest_dotted_keys
 from kairos_core.config.edgevpn_env import apply_edgevpn_env
 from kairos_core.config.error_messages import Problem, dotted, from_validation, mark_of, nearest, raise_any, unknown_key
@@ -152,7 +153,7 @@ def _read(documents: Sequence[tuple[str, str]], sections: Sections) -> Migration
             errors.append(str(error))
             continue
         root, contradictions = nest_dotted_keys(document.root, sections)
-        roots.append(root)
+        roots.append(with_usual_keys(root))
         problems += contradictions
         warnings += document.warnings
     if errors:

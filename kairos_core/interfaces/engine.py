@@ -105,6 +105,12 @@ class Engine(ABC):
         A new machine calls this at most once, while it waits for the first master. So `plan.join` is a placeholder.
         """
 
+    async def provide_programs(self, plan: NodePlan) -> None:  # noqa: B027 - optional
+        """Install the programs that this Kubernetes brings, but start nothing. Raises EngineError.
+
+        On a machine without `nft`, the firewall calls this before the first `apply`, to get the engine's copy.
+        """
+
     @abstractmethod
     async def status(self) -> EngineStatus:
         """Return the state of Kubernetes. Must be cheap enough to call every second. Report failure as a state; never

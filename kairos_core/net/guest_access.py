@@ -20,8 +20,12 @@ __all__ = ["AccessRule"]
 NODES = "nodes"
 INTERNET = "internet"
 
-DEFAULT_RULE = "nodes:53,80,443,30000-32767"
-"""DNS, ingress and NodePort Services. This is an allowlist, because Kubernetes' own ports are configurable."""
+DEFAULT_RULE = "nodes:53,80,443"
+"""DNS and the ingress controller. A node port is left out, because every LoadBalancer Service has one."""
+
+_NODE_PORTS = "30000-32767"
+_FORMER_DEFAULT = f"{DEFAULT_RULE},{_NODE_PORTS}"
+"""The rule that releases up to 0.9.0 have stored for `default`."""
 
 MAX_RULES = 16
 """Rules per guest. Limits how much one member can add to every node's packet filter."""
@@ -59,6 +63,9 @@ class GuestAccess:
         if not isinstance(texts, list | tuple) or len(texts) > MAX_RULES:
             raise ValueError(f"the guest's field allow must be a list of up to {MAX_RULES} rules")
         rules = [_parse_rule(DEFAULT_RULE if text == "default" else text) for text in texts if text != "all"]
+        if _FORMER_DEFAULT in map(str, rules):  # stored as one rule, it would be read as `default`
+            rules = [each for each in rules if str(each) != _FORMER_DEFAULT]
+            rules += map(_parse_rule, (DEFAULT_RULE, f"{NODES}:{_NODE_PORTS}"))
         return cls(None if "all" in texts else tuple(dict.fromkeys(rules)))
 
     @classmethod
@@ -70,7 +77,7 @@ class GuestAccess:
         rules = []
         for text in texts[:MAX_RULES] if isinstance(texts, list | tuple) else ():
             with suppress(ValueError):
-                rules.append(_parse_rule(text))
+                rules.append(_parse_rule(DEFAULT_RULE if text == _FORMER_DEFAULT else text))
         return cls(tuple(rules))
 
     @property

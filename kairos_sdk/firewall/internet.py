@@ -1,4 +1,4 @@
-"""Tells the addresses and domains of the internet from those of private networks. No I/O."""
+"""Tells the addresses of the internet from those of private networks. No I/O."""
 
 from __future__ import annotations
 
@@ -7,17 +7,16 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
 from kairos_core.host.lan_addresses import LanAddress
 
-_PRIVATE_NETWORKS = (
-    *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16"),  # RFC 1918
-    "100.64.0.0/10",  # RFC 6598; Tailscale uses it
-    *("169.254.0.0/16", "fe80::/10"),  # link-local
-    "fc00::/7",  # RFC 4193
-)
+SHARED_ADDRESSES = ip_network("100.64.0.0/10")
+"""Providers use these behind their NAT (RFC 6598), and so does Tailscale."""
 
-_PRIVATE_DOMAINS = (
-    ".kairos",
-    *(".home.arpa", ".internal", ".invalid", ".local", ".localhost", ".test"),  # reserved
-    *(".corp", ".home", ".intranet", ".lan", ".localdomain", ".private"),  # usual in LANs, and not delegated
+_PRIVATE_IPV4 = tuple(map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16")))  # RFC 1918
+
+_PRIVATE_NETWORKS = (
+    *_PRIVATE_IPV4,
+    SHARED_ADDRESSES,
+    *map(ip_network, ("169.254.0.0/16", "fe80::/10")),  # link-local
+    ip_network("fc00::/7"),  # RFC 4193
 )
 
 
@@ -26,9 +25,10 @@ def is_public_address(host: str) -> bool:
     return ip_address(host.partition("%")[0]).is_global
 
 
-def is_public_domain(host: str) -> bool:
-    """Return True if the public DNS can have this name, which may be a wildcard."""
-    return "." in host and not host.lower().endswith(_PRIVATE_DOMAINS)
+def has_private_ipv4(lan: Iterable[LanAddress], interface: str) -> bool:
+    """Return True if an interface has an address of RFC 1918."""
+    own = [ip_address(each.host) for each in lan if each.interface == interface and ":" not in each.host]
+    return any(address in network for address in own for network in _PRIVATE_IPV4)
 
 
 def public_addresses(lan: Iterable[LanAddress]) -> list[str]:
@@ -47,4 +47,4 @@ def private_networks(lan: Sequence[LanAddress]) -> list[IPv4Network | IPv6Networ
     prefixes = [
         each.network for each in lan if each.network and each.interface in behind_nat and is_public_address(each.host)
     ]
-    return list(dict.fromkeys((*map(ip_network, _PRIVATE_NETWORKS), *prefixes)))
+    return list(dict.fromkeys((*_PRIVATE_NETWORKS, *prefixes)))

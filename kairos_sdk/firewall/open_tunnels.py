@@ -33,13 +33,13 @@ class OpenTunnels:
         self._file = state / KEPT_OPEN
         self._had_firewall = is_present(state / MARKER)
         self._vpn = vpn
-        self._outside: dict[int, str] = {}  # the interface that carries each port's tunnel
+        self.outside: dict[int, str] = {}  # the interface that carries each port's tunnel
         self._kept: set[int] = set()
 
     def find(self) -> tuple[int, ...]:
-        """Return the ports to leave open now. Raises OSError."""
+        """Update `outside`, and return the ports to leave open on all interfaces. Raises OSError."""
         known = [each for each in vxlan_devices() if each.port in TUNNEL_PORTS and each.underlay]
-        self._outside = {each.port: each.underlay for each in known if each.underlay != self._vpn}
+        self.outside = {each.port: each.underlay for each in known if each.underlay != self._vpn}
         if is_present(self._file):
             listed = read_or_empty(self._file).split()
             self._kept = {port for port in TUNNEL_PORTS if str(port) in listed}
@@ -48,15 +48,15 @@ class OpenTunnels:
             self._kept = in_use.intersection(TUNNEL_PORTS) - {each.port for each in known}
             with suppress(OSError):  # the firewall must load on a full disk too
                 write_file(self._file, "".join(f"{port}\n" for port in sorted(self._kept)).encode())
-        return tuple(sorted({*self._outside, *self._kept}))
+        return tuple(sorted(self._kept))
 
     def examine(self) -> Iterator[Finding]:
         """Yield a note for each port that the last `find` has left open."""
-        for port, interface in sorted(self._outside.items()):
-            message = f"a VXLAN tunnel uses {interface}, so the VPN does not encrypt it, and {port}/udp stays open"
+        for port, interface in sorted(self.outside.items()):
+            message = f"a VXLAN tunnel uses {interface}, so the VPN does not encrypt it, and {port}/udp is open there"
             advice = f"let your CNI plugin use the interface {self._vpn}"
             yield Finding(_CHECK, Severity.NOTE, message, advice, code="tunnel-outside-vpn", subject=f"{port}/udp")
-        for port in sorted(self._kept - self._outside.keys()):
+        for port in sorted(self._kept - self.outside.keys()):
             message = f"{port}/udp stays open outside the VPN, because it was in use before Kairos was upgraded"
             command = Command(f"sed -i /{port}/d {shlex.quote(str(self._file))}")
             remedy = Remedy("if your CNI plugin connects the nodes' VPN addresses, run as root: ", command)

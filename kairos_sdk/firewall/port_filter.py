@@ -1,10 +1,11 @@
-"""Previews and removes the rules of `p2p.vpn.firewall`. Commands use this even if the plugin `firewall` is missing."""
+"""Previews and removes the firewall's rules. Commands use this even if the plugin `firewall` is missing."""
 
 from __future__ import annotations
 
 import logging
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from ipaddress import ip_network
 from pathlib import Path
@@ -17,9 +18,10 @@ from kairos_core.model import NodePlan, Preview
 from kairos_core.registry.registry import PluginRegistry
 from kairos_sdk.firewall.boot_service import BootService
 from kairos_sdk.firewall.rules import TABLE, PortFilter
+from kairos_sdk.firewall.settings import Policy
 from kairos_sdk.host.blocking import finish_in_thread
 from kairos_sdk.host.nftables import find_nft
-from kairos_sdk.kernel.nft import delete_table
+from kairos_sdk.kernel.nft import delete_table, remove_table
 lazy from kairos_core.agent.plan_preview import closed_ports_of
 
 logger = logging.getLogger(__name__)
@@ -30,16 +32,20 @@ MARKER = "firewall"
 BOOT_SERVICE = "kairos-firewall"
 """The service that loads the table at boot."""
 
+FORMER_MARKER = "private-ports"
+"""The file with which 0.9.0 marks its second table, for applications. It lists the node ports that stay open."""
+
 CHECK_INTERVAL = 30.0
 """Seconds between two reads of the interfaces and addresses that the rules name."""
 
 STARTING_INTERVAL = 2.0
-"""The same while the VPN has no address. After a boot, its IPv6 subnet is open until the next read."""
+"""The same while the VPN or Kubernetes starts, or the user's own pod network may add a tunnel."""
 
 
 def port_filter_of(config: Config, plugins: PluginRegistry, previews: Iterable[tuple[NodePlan, Preview]]) -> PortFilter:
     """Return the filter for Kubernetes' ports, even if `p2p.vpn.firewall` is off. Raises KairosError."""
-    return PortFilter.of(closed_ports_of(config, plugins, ((plan, each.inbound) for plan, each in previews)))
+    inbound = ((plan, each.inbound) for plan, each in previews)
+    return PortFilter.of(closed_ports_of(config, plugins, inbound), Policy.of(config))
 
 
 def with_interfaces(ports: PortFilter) -> PortFilter:
@@ -68,7 +74,20 @@ async def remove_port_filter(state: Path) -> list[str]:
     Return a list of the steps done. Raises KairosError.
     """
     done = await _remove_table(state)
+    done += await finish_in_thread(remove_former_table, state)
     return done + await finish_in_thread(BootService(BOOT_SERVICE).remove, state / MARKER)
+
+
+def remove_former_table(state: Path) -> list[str]:
+    """Delete 0.9.0's table for applications, if it was set up. Return the steps done. Blocks. Raises ServiceError."""
+    marker = state / FORMER_MARKER
+    if not os.access(marker, os.F_OK):
+        return []
+    done = ["removed the nftables table inet kairos_apps"] if remove_table("inet kairos_apps") else []
+    done += BootService("kairos-private-apps").remove()
+    with suppress(OSError):  # a read-only disk must not stop the firewall
+        marker.unlink()
+    return done
 
 
 async def _remove_table(state: Path) -> list[str]:
@@ -89,4 +108,4 @@ async def _remove_table(state: Path) -> list[str]:
                 f"cannot remove the firewall rules that block Kubernetes' ports: {error}. {advice}"
             ) from None
     marker.unlink(missing_ok=True)
-    return [f"removed the nftables table {TABLE}: Kubernetes' ports are no longer restricted to the VPN"]
+    return [f"removed the nftables table {TABLE}: the ports of Kubernetes and of its applications are open"]

@@ -95,6 +95,25 @@ def bound_udp_ports() -> set[int]:
     return {port for (protocol, port), _ in _sockets(Path("/")) if protocol == "udp"}
 
 
+def outside_listeners() -> dict[str, int]:
+    """Return the port of each TCP socket that listens on another address than the loopback, by the socket's inode."""
+    listeners = {row[9]: _endpoint(row[1]) for row in _tcp_rows() if row[3] == _LISTENS}
+    return {inode: port for inode, (address, port) in listeners.items() if not ip_address(address).is_loopback}
+
+
+def ports_of_commands(listeners: Mapping[str, int], commands: Collection[str]) -> set[int]:
+    """Return the ports of those `outside_listeners` that belong to a command of two words, such as "k3s agent"."""
+    ports: set[int] = set()
+    for process in Path("/proc").glob("[0-9]*") if commands else ():
+        words = read_or_empty(process / "cmdline").replace("\0", " ").split()[: _WORDS + 2]
+        # The executable has a path, or is a Python module.
+        pairs = (f"{Path(program).name.rpartition('.')[2]} {word}" for program, word in pairwise(words))
+        if any(each in commands for each in pairs):
+            inodes = (link.removeprefix("socket:[").removesuffix("]") for link in _links(process / "fd"))
+            ports.update(listeners[inode] for inode in inodes if inode in listeners)
+    return ports
+
+
 def is_listening(address: str, port: int) -> bool:
     """Return True if a TCP socket of this network namespace listens on a port of an IPv4 address."""
     listeners = {_endpoint(row[1]) for row in _tcp_rows() if row[3] == _LISTENS}

@@ -20,8 +20,11 @@ from typing import Any
 NFT_TIMEOUT = 5.0
 """Timeout in seconds for running nft."""
 
-BUNDLES = (Path("/var/lib/rancher/k3s/data/current/bin/aux"), Path("/var/lib/k0s/bin"))
-"""Where the engines unpack their firewall programs, unless they have another data directory."""
+MOVED_BUNDLE = "/var/lib/kairos/engine_k3s/aux"
+"""A link to k3s' firewall programs, if they are needed and k3s has another data directory."""
+
+BUNDLES = (Path("/var/lib/rancher/k3s/data/current/bin/aux"), Path("/var/lib/k0s/bin"), Path(MOVED_BUNDLE))
+"""Where the engines unpack their firewall programs."""
 
 _DEPTH = 16
 """Maximum depth of jumps between chains, the same as the kernel's NFT_JUMP_STACK_SIZE."""
@@ -194,7 +197,7 @@ class _Walk:
             elif kind == "limit":
                 if body.get("inv"):  # `limit rate over` matches only a flood
                     return
-            elif kind not in ("counter", "comment", "log"):
+            elif kind not in ("counter", "comment", "log", "set"):
                 applies = None
                 is_hidden = is_hidden or kind == "xt"  # a match or target of iptables, without details
         if is_hidden:
@@ -256,6 +259,8 @@ class _Walk:
             # The connection has no status, because no NAT has been applied.
             "ct": {"state": it.state, "status": "", "direction": "original" if it.state == "new" else "reply"},
         }
+        if kind == "ct" and body.get("dir") == "original" and it.state == "new":
+            known["ct"] |= {"proto-dst": it.port, **dict.fromkeys(("ip daddr", "ip6 daddr"), it.destination or None)}
         return known[kind].get(body.get("key")) if kind in known else None
 
     def _route_lookup(self, fib: Mapping[str, Any], *, is_multicast: bool) -> bool | str | None:

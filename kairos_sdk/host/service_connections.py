@@ -16,10 +16,10 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import NamedTuple
 
-from kairos_core.host.netlink_requests import split
 from kairos_core.model import Address
-from kairos_sdk.host.connections import DUMP, close_from, exchange
+from kairos_sdk.host.connections import close_from
 from kairos_sdk.host.linux import enter_network
+from kairos_sdk.host.netfilter import NESTED, attribute, dump, read_attributes
 
 logger = logging.getLogger(__name__)
 
@@ -28,15 +28,15 @@ NAMESPACES = Path("/run/netns")
 
 _OWN_NAMESPACE = Path("/proc/thread-self/ns/net")
 
-_NETLINK_NETFILTER = 12
 _GET_CONNECTIONS = 0x101  # NFNL_SUBSYS_CTNETLINK, IPCTNL_MSG_CT_GET
-_FAMILY = struct.Struct("=B3x")  # nfgenmsg
-_NESTED = 0x8000
 
-# The attributes of a connection: CTA_TUPLE_ORIG, CTA_TUPLE_REPLY and CTA_FILTER.
+# The attributes of a connection: CTA_TUPLE_ORIG, CTA_TUPLE_REPLY, CTA_STATUS and CTA_FILTER.
 _ORIGINAL = 1
 _REPLY = 2
+_STATUS = 3
 _FILTER = 25
+
+_ANSWERED_AND_REDIRECTED = 1 << 1 | 1 << 5  # IPS_SEEN_REPLY, IPS_DST_NAT
 
 # The attributes of a tuple: CTA_TUPLE_*, CTA_IP_* for IPv4 and IPv6, and CTA_PROTO_*.
 _HOSTS = 1
@@ -52,10 +52,11 @@ _REPLY_FLAGS = 2
 _BY_PROTOCOL_AND_SOURCE_PORT = 1 << 3 | 1 << 4
 
 _TCP = bytes([socket.IPPROTO_TCP])
+_PROTOCOLS = {_TCP: "tcp", bytes([socket.IPPROTO_UDP]): "udp", bytes([132]): "sctp"}
 
 
 class Flow(NamedTuple):
-    """One direction of a TCP connection."""
+    """One direction of a connection."""
 
     source: Address
     destination: Address
@@ -69,14 +70,28 @@ def find_redirected(server: Address) -> list[Flow]:
     try:
         host = ip_address(server.host)
         family = socket.AF_INET if host.version == 4 else socket.AF_INET6
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as kernel:
-            answers = exchange(kernel, _GET_CONNECTIONS, DUMP, _FAMILY.pack(family) + _replies_from(server.port))
-            # Before Linux 5.8, the kernel ignores the filter and lists all connections.
-            entries = [_attributes(each[_FAMILY.size :]) for each in answers if host.packed in each]
+        answers = dump(_GET_CONNECTIONS, family, _replies_from(server.port))
+        # Before Linux 5.8, the kernel ignores the filter and lists all connections.
+        entries = [read_attributes(each) for each in answers if host.packed in each]
     except (OSError, ValueError) as error:
         logger.debug("cannot list the connections of pods to %s: %s", server, error)
         return []
     return list(_redirected(entries, Address(str(host), server.port)))
+
+
+def answered_connections() -> Iterator[tuple[str, Flow, Address]]:
+    """Yield the connections that this machine has redirected to a server that answered. Blocks. Raises OSError.
+
+    Each has its protocol, the flow as its client sees it, and the server. A closed one stays for up to two minutes.
+    """
+    for entry in map(read_attributes, dump(_GET_CONNECTIONS, socket.AF_UNSPEC)):
+        if int.from_bytes(entry[_STATUS]) & _ANSWERED_AND_REDIRECTED != _ANSWERED_AND_REDIRECTED:
+            continue
+        original = _read_flow(entry[_ORIGINAL], _PROTOCOLS)
+        reply = _read_flow(entry[_REPLY], _PROTOCOLS)
+        if original and reply:
+            ports = read_attributes(read_attributes(entry[_ORIGINAL])[_PORTS])
+            yield _PROTOCOLS[ports[_PROTOCOL]], original, reply.source
 
 
 def close_flows(flows: Collection[Flow]) -> int:
@@ -111,11 +126,11 @@ def _redirected(entries: list[dict[int, bytes]], server: Address) -> Iterator[Fl
             yield original
 
 
-def _read_flow(data: bytes) -> Flow | None:
-    parts = _attributes(data)
-    hosts = _attributes(parts[_HOSTS])
-    ports = _attributes(parts[_PORTS])
-    if ports[_PROTOCOL] != _TCP:
+def _read_flow(data: bytes, protocols: Collection[bytes] = (_TCP,)) -> Flow | None:
+    parts = read_attributes(data)
+    hosts = read_attributes(parts[_HOSTS])
+    ports = read_attributes(parts[_PORTS])
+    if ports[_PROTOCOL] not in protocols:
         return None
 
     def address(host_kinds: tuple[int, int], port_kind: int) -> Address:
@@ -127,14 +142,6 @@ def _read_flow(data: bytes) -> Flow | None:
 
 def _replies_from(port: int) -> bytes:
     """Return a filter for the kernel. A busy node tracks far too many connections to read them all every second."""
-    ports = _attribute(_PROTOCOL, _TCP) + _attribute(_SOURCE_PORT, port.to_bytes(2))
-    flags = _attribute(_REPLY_FLAGS, struct.pack("=I", _BY_PROTOCOL_AND_SOURCE_PORT))
-    return _attribute(_REPLY | _NESTED, _attribute(_PORTS | _NESTED, ports)) + _attribute(_FILTER | _NESTED, flags)
-
-
-def _attribute(kind: int, value: bytes) -> bytes:
-    return struct.pack("=HH", 4 + len(value), kind) + value + bytes(-len(value) % 4)
-
-
-def _attributes(data: bytes) -> dict[int, bytes]:
-    return {kind & ~_NESTED: each[4 : struct.unpack_from("=H", each)[0]] for kind, each in split(data, "=HH")}
+    ports = attribute(_PROTOCOL, _TCP) + attribute(_SOURCE_PORT, port.to_bytes(2))
+    flags = attribute(_REPLY_FLAGS, struct.pack("=I", _BY_PROTOCOL_AND_SOURCE_PORT))
+    return attribute(_REPLY | NESTED, attribute(_PORTS | NESTED, ports)) + attribute(_FILTER | NESTED, flags)

@@ -43,7 +43,7 @@ def _word_pattern(word: str) -> str:
 SIGNS = {
     "apps": Signs(
         commands="open https",
-        words="p2p.apps v1/apps v1/https #apps private-ports load-balancers service-ports "
+        words="p2p.apps v1/apps v1/https #apps load-balancers service-ports "
         "Ingress HTTPRoute LoadBalancer NodePort topology.kubernetes.io",
         keys="apps zones",
     ),

@@ -1,15 +1,16 @@
 """The checks before an upgrade. tests/system/deploy/test_upgrade_to_new_defaults.py runs them with a release."""
 
 import socket
+from dataclasses import replace
 
 import pytest
 import yaml
 
-from kairos_app.cli.upgrade_checks.closing_ports import is_blocked
+from kairos_app.cli.upgrade_checks.closing_ports import Use, interruptions, is_blocked
 from kairos_app.cli.upgrade_checks.refusal import describe
-from kairos_app.cli.upgrade_checks.upgraded_node import Interruption
 from kairos_core import Inbound
-from kairos_sdk.firewall.rules import PortFilter
+from kairos_sdk.firewall.rules import OpenCard, PortFilter
+from kairos_sdk.firewall.settings import OpenPorts, Policy, Reach
 from kairos_sdk.host.listening_ports import Connection, tcp_connections
 
 PORTS = PortFilter(
@@ -37,7 +38,7 @@ PORTS = PortFilter(
 def test_only_a_client_that_the_firewall_would_block_counts(server, peer, is_open, expected):
     address, port = server.split(":")
     connection = Connection(address=address, port=int(port), peer=peer, is_open=is_open)
-    assert is_blocked(connection, PORTS, ["192.168.1.7"]) is expected
+    assert is_blocked(connection, PORTS, {"192.168.1.7": "eth0"}) is expected
 
 
 def test_an_accepted_connection_is_listed():
@@ -46,11 +47,35 @@ def test_an_accepted_connection_is_listed():
         assert expected in list(tcp_connections())
 
 
-def test_the_refusal_ends_with_one_line_of_settings_for_all_interruptions():
-    refusal = describe(
-        [Interruption("close a", "p2p.apps.private", False), Interruption("close b", "p2p.vpn.firewall", False)]
-    )
-    assert "would close a, and close b." in refusal
-    settings = yaml.safe_load(refusal.partition("upgrade again: ")[2])
-    assert settings == {"p2p": {"apps": {"private": False}, "vpn": {"firewall": False}}}
-    assert describe([]) == ""
+def test_a_node_on_the_card_of_node_ip_is_not_blocked_but_a_client_on_the_internet_is():
+    ports = replace(PORTS, open_cards=(OpenCard(reason="--node-ip", interface="eth1", ports=("6443/tcp",)),))
+    own = {"10.0.0.2": "eth1", "1.2.3.4": "eth0"}
+    assert not is_blocked(Connection(address="10.0.0.2", port=6443, peer="10.0.0.3", is_open=True), ports, own)
+    assert is_blocked(Connection(address="1.2.3.4", port=6443, peer="8.8.8.8", is_open=True), ports, own)
+
+
+def test_the_refusal_ends_with_a_line_that_keeps_the_ports_in_use_and_settles_the_others():
+    uses = [
+        Use("30080/tcp", Reach.INTERNET),
+        Use("30080/tcp", Reach.INTERNET, "8.8.8.8"),
+        Use("30053/udp", Reach.INTERNET),
+        Use("6443/tcp", Reach.PRIVATE, "192.168.1.9"),
+    ]
+    refusal = describe(list(interruptions(uses, Policy(open_ports=OpenPorts(internet=("443",))))))
+    assert "would close port 30080 to the internet (in use, as by 8.8.8.8), and" in refusal
+    lists = yaml.safe_load(refusal.partition("upgrade again: ")[2])["p2p"]["open_ports"]
+    assert lists == {"internet": [443, 30080], "private": [6443, "30053/udp"]}
+    assert describe(list(interruptions(uses, Policy(open_ports=OpenPorts.checked(lists))))) == ""
+
+
+def test_a_port_that_an_idle_machine_has_suggested_as_private_still_stops_one_with_visitors():
+    uses = [Use("30080/tcp", Reach.INTERNET, "8.8.8.8")]
+    assert list(interruptions(uses, Policy(open_ports=OpenPorts(private=("30080",)))))
+    assert not list(interruptions(uses, Policy(open_ports=OpenPorts(private=("30000-32767",)))))
+
+
+def test_the_longest_refusal_fits_into_the_line_that_an_older_version_shows():
+    client = "2001:db8:1234:1234:1234:1234:1234:1234"
+    sources = [(Reach.INTERNET, client), (Reach.PRIVATE, client), (Reach.INTERNET, "")]
+    uses = [Use(f"{30000 + number}/udp", *sources[min(number // 3, 2)]) for number in range(100)]
+    assert len(describe(list(interruptions(uses, Policy())))) <= 600

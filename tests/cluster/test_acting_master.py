@@ -86,17 +86,6 @@ async def colleagues_names_and_certificates(it):
     await applications.access(it.world)
 
 
-async def ports_of_services(it):
-    port = 30000 + it.world.number()
-    await it.create("api/v1", "services", service(f"db-{port}", type="NodePort", ports=[{"port": 1, "nodePort": port}]))
-
-    async def is_open():
-        entries = json.loads(await it.world.terminal.read("ledger", "get", "service-ports", "--json"))
-        return [port in each["open"] for each in entries.values() if "is_stale" not in each] == [True, True]
-
-    await it.world.until("the two current lists have the port", is_open)
-
-
 async def probes(it):
     controller = await Webhook.start(it.newcomer.machine, 80)
     status = {"loadBalancer": {"ingress": [{"ip": str(it.newcomer.machine.ipv4)}]}}
@@ -208,7 +197,6 @@ DUTIES = (
     records_of_nodes,
     zones,
     colleagues_names_and_certificates,
-    ports_of_services,
     probes,
     spreading,
     risks_of_a_loss,

@@ -5,7 +5,7 @@ from ipaddress import ip_address, ip_interface
 import pytest
 
 from kairos_core.host.lan_addresses import LanAddress
-from kairos_sdk.firewall.internet import is_public_domain, private_networks
+from kairos_sdk.firewall.internet import private_networks
 
 
 def admits(own: list[str], source: str) -> bool:
@@ -22,8 +22,3 @@ def test_a_home_admits_private_addresses_and_its_own_ipv6_prefix(source: str) ->
 def test_a_rented_server_does_not_admit_the_other_customers_of_its_subnet(source: str) -> None:
     assert not admits(["1.2.3.4/20", "2a01:1::7/64"], source)
     assert not admits(["2a01:1::7/64"], source)
-
-
-def test_only_a_name_that_the_public_dns_can_have_is_public() -> None:
-    assert all(map(is_public_domain, ("blog.example.org", "*.example.org", "kairos.io")))
-    assert not any(map(is_public_domain, ("shop.kairos", "nas.home.arpa", "wiki.LAN", "wiki", "")))

@@ -9,8 +9,9 @@ from kairos_core.agent.plan_preview import possible_roles, preview_roles
 from kairos_core.config import parse_config
 from kairos_core.host.netlink import Route
 from kairos_core.registry.registry import load_plugins
+from kairos_sdk.firewall.open_cards import with_open_cards
 from kairos_sdk.firewall.port_filter import port_filter_of
-from kairos_sdk.firewall.rules import examine_bindings
+from kairos_sdk.firewall.rule_checks import examine_bindings
 from kairos_testing.agents import Network
 
 LAN = "192.168.1.7"
@@ -22,9 +23,11 @@ CUSTOM_CNI = {
 }
 
 
-def filter_for(engine, settings):
+def filter_for(engine, settings, firewall=True):
     plugins = load_plugins()
-    text = Network.new(2).cloud_config(sections={engine: settings}, vpn={"firewall": True}, plugins={"engine": engine})
+    text = Network.new(2).cloud_config(
+        sections={engine: settings}, vpn={"firewall": firewall}, plugins={"engine": engine}
+    )
     config = parse_config([("test", text)], plugins.sections())
     return port_filter_of(config, plugins, preview_roles(config, plugins, possible_roles(config, plugins)))
 
@@ -39,8 +42,27 @@ def test_the_usual_tunnel_ports_are_closed_only_for_a_custom_cni(engine):
     assert "6081/udp" not in filter_for(engine, {}).ports
 
 
-def test_tunnel_ports_stay_open_if_the_node_ip_is_outside_the_vpn():
-    assert TUNNELS.isdisjoint(filter_for("k3s", {"args": ["--flannel-backend=none", f"--node-ip={LAN}"]}).ports)
+def test_with_the_firewall_set_to_true_a_node_ip_outside_the_vpn_admits_only_the_users_tunnels():
+    ports = filter_for("k3s", {"args": ["--flannel-backend=none", f"--node-ip={LAN}"]})
+    assert [set(each.ports) for each in with_open_cards(ports, has_other_nodes=True).open_cards] == [TUNNELS]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "admitted"),
+    [
+        ([f"--node-ip={LAN}"], {"6443/tcp", "10250/tcp"}),
+        (["--flannel-iface=card9"], {"8472/udp"}),
+        ([f"--advertise-address={LAN}"], {"6443/tcp"}),
+        ([f"--node-external-ip={LAN}", "--flannel-external-ip"], {"8472/udp"}),
+        ([f"--node-external-ip={LAN}"], set()),
+    ],
+)
+def test_by_default_a_flag_admits_only_the_ports_that_it_moves(arguments, admitted):
+    ports = with_open_cards(filter_for("k3s", {"args": arguments}, None), has_other_nodes=False)
+    assert ports.closes_kubernetes
+    assert {port for card in ports.open_cards for port in card.ports} == admitted
+    assert not any(each.is_public or each.routes_pods for each in ports.open_cards)
+    assert not list(examine_bindings(ports))
 
 
 @pytest.mark.parametrize(

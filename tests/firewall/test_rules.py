@@ -2,26 +2,13 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
-import pytest
-
 from kairos_core.model import Inbound, Severity
 from kairos_sdk.firewall.port_filter import CHECK_INTERVAL, check_interval
-from kairos_sdk.firewall.rules import TABLE_NAME, PortFilter, examine_closed
+from kairos_sdk.firewall.rule_checks import examine_closed
+from kairos_sdk.firewall.rules import TABLE_NAME, PortFilter
 
 PORTS = PortFilter(interface="kairos0", inbound=Inbound(("6443/tcp", "8472/udp")))
 DROP_ALL = [{"chain": {"family": "inet", "table": "filter", "name": "input", "hook": "input", "policy": "drop"}}]
-
-
-@pytest.mark.parametrize(
-    ("is_default", "node_ip", "is_effective"),
-    [(True, "10.1.0.5", True), (True, "192.168.1.7", False), (False, "192.168.1.7", True)],
-)
-def test_by_default_the_firewall_is_off_for_nodes_that_connect_outside_the_vpn(is_default, node_ip, is_effective):
-    inbound = replace(PORTS.inbound, bindings=(("--node-ip", node_ip),))
-    ports = replace(PORTS, inbound=inbound, vpn_networks=("10.1.0.0/24",), is_default=is_default)
-    assert ports.is_effective is is_effective
 
 
 def test_the_ports_count_as_closed_only_while_the_firewall_rules_are_loaded() -> None:

@@ -10,7 +10,7 @@ from kairos_core import GuestAccess
 @pytest.mark.parametrize(
     ("written", "stored"),
     [
-        ("default", "nodes:53,80,443,30000-32767"),
+        ("default", "nodes:53,80,443"),
         ("all", "all"),
         ("internet", "internet"),
         ("10.1.0.5/32:90-100,22,95-110/udp", "10.1.0.5:22,90-110/udp"),
@@ -38,3 +38,9 @@ def test_an_invalid_guest_access_rule_is_rejected_and_grants_no_access(rule: obj
 def test_a_guest_has_unrestricted_access_only_if_it_has_no_allow_list(allow: object) -> None:
     assert GuestAccess.of({"allow": allow}).rules == ()
     assert not GuestAccess.of({}).is_restricted
+
+
+def test_the_stored_default_of_earlier_releases_loses_the_node_ports_but_an_owner_can_allow_them():
+    former = "nodes:53,80,443,30000-32767"
+    assert GuestAccess.of({"allow": [former, "nodes:22"]}).texts == ["nodes:53,80,443", "nodes:22"]
+    assert GuestAccess.of(GuestAccess.parse([former]).document).texts == ["nodes:53,80,443", "nodes:30000-32767"]

@@ -32,8 +32,6 @@ async def serve(story, *hosts):
 
 
 async def publish(story, *hosts):
-    story.world.laptop.machine.path("/run/public.yaml").write_text("p2p: {apps: {private: false}}")
-    await story.kairos("apply", "/run/public.yaml", "--yes")
     node = story.hosts[-1]
     ingress = ingress_object("shop", "") | {"status": {"loadBalancer": {"ingress": [{"ip": str(node.machine.ipv4)}]}}}
     ingress["spec"]["rules"] = [ingress["spec"]["rules"][0] | {"host": host} for host in hosts]

@@ -28,8 +28,8 @@ FORMED = 300.0
 REKEYED = 125
 """Seconds within which the kernel rekeys an active session: 120, plus timer delays."""
 SIZE = 2_000_000
-PORT = 30001
-"""A NodePort, which guests may reach by default."""
+PORT = 443
+"""A port that guests may reach by default."""
 
 RECEIVE = f"""
 import socket, sys

@@ -21,11 +21,10 @@ from kairos_core.config import Config
 from kairos_core.errors import ConfigError
 from kairos_core.host.files import read_documents
 from kairos_core.model import NodePlan, Preview, Role, StepKind
-from kairos_core.registry.builtin_names import wants_firewall
 from kairos_core.registry.configuration import parse_with_plugins
 from kairos_core.registry.registry import PluginRegistry, load_plugins
 from kairos_sdk.firewall.port_filter import port_filter_of
-from kairos_sdk.firewall.rules import examine_bindings
+from kairos_sdk.firewall.rule_checks import examine_bindings
 
 _HEADS = {StepKind.ARGUMENT: "arguments", StepKind.VARIABLE: "environment", StepKind.FILE: "files"}
 
@@ -47,7 +46,7 @@ def plan(files: tuple[Path, ...], role: str | None, as_json: bool) -> None:
     roles = (Role(role),) if role else possible_roles(config, plugins)
     previews = preview_roles(config, plugins, roles)
     ports = port_filter_of(config, plugins, previews)
-    firewall = str(ports) if wants_firewall(config) and ports.is_effective else None
+    firewall = str(ports) if ports.closes_kubernetes else None
     if as_json:
         print_json([_document(*each) | {"firewall": firewall} for each in previews])
         return

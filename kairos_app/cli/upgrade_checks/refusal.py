@@ -8,46 +8,30 @@ older Kairos has started. That one shows a single line of at most 600 characters
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
 import yaml
 
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
-from kairos_app.cli.upgrade_checks.closing_ports import outside_clients
+from kairos_app.cli.upgrade_checks.closing_ports import closing_ports
 from kairos_app.cli.upgrade_checks.ignored_lines import ignored_lines_refusal
-from kairos_app.cli.upgrade_checks.upgraded_node import CheckingJob, Interruption, UpgradedNode
+from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode
 from kairos_app.doctor.plugin_settings import as_the_agent
 from kairos_app.install.machine_config import agent_documents
 from kairos_app.install.network_files import with_applied
 from kairos_app.install.versions import running_tree
-from kairos_core.agent.assembly import make_engine, network_block
+from kairos_core.agent.assembly import make_engine
 from kairos_core.agent.state_files import DEFAULT_STATE
 from kairos_core.errors import ConfigError, KairosError
 from kairos_core.interfaces import Engine
 from kairos_core.registry.configuration import parse_with_plugins
-from kairos_core.registry.providers import Kind
 from kairos_core.registry.registry import load_plugins
-from kairos_core.registry.selection import selected_names
 from kairos_core.system import IS_LINUX, is_root
 
 _DEPLOY_STAGE = ".deploy"
 """Where `kairos deploy` unpacks a version. It may bring other settings too, with which it then runs `validate`."""
-
-
-def _checks_of_jobs(node: UpgradedNode) -> Iterator[Interruption]:
-    names = selected_names(Kind.JOB, node.config, network_block(node.config), node.plugins)
-    for offer in node.plugins.select(Kind.JOB, names):
-        try:
-            job = offer.create(node.config.settings)
-        except KairosError:  # the agent runs without such a job
-            continue
-        if isinstance(job, CheckingJob):
-            yield from job.check_upgrade(node)
-
-
-CHECKS: tuple[Callable[[UpgradedNode], Iterable[Interruption]], ...] = (_checks_of_jobs, outside_clients)
 
 
 def self_test_refusal() -> str:
@@ -69,7 +53,7 @@ def upgrade_refusal(documents: Sequence[tuple[str, str]] | None = None) -> str:
     node = _find_node(documents)
     if node is None:
         return ""
-    return describe([each for check in CHECKS for each in check(node)])
+    return describe(list(closing_ports(node)))
 
 
 def describe(interruptions: Sequence[Interruption]) -> str:
@@ -86,8 +70,8 @@ def describe(interruptions: Sequence[Interruption]) -> str:
     line = yaml.safe_dump(settings, default_flow_style=True, width=1000).strip()[1:-1]
     effects = ", and ".join(each.effect for each in interruptions)
     return (
-        f"the new defaults would {effects}. To accept that, write true instead of false below. To prevent it, set "
-        f"this with kairos apply, or in the machines' file, and upgrade again: {line}"
+        f"the new defaults would {effects}. To close ports in use, list a range under private. Set this "
+        f"with the new version's kairos apply, or in the machines' file, and upgrade again: {line}"
     )
 
 

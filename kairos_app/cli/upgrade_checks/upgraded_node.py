@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Protocol, runtime_checkable
 
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
+from kairos_app.api.client import ApiClient
 from kairos_core.agent.plan_preview import closed_ports_of, inbound_of_roles, possible_roles
 from kairos_core.agent.state_files import DEFAULT_STATE
 from kairos_core.config import Config
+from kairos_core.errors import ControlError
 from kairos_core.interfaces import Engine
 from kairos_core.model import Role
 from kairos_core.registry.registry import PluginRegistry
+from kairos_sdk.firewall.open_cards import with_open_cards
 from kairos_sdk.firewall.port_filter import with_interfaces
 from kairos_sdk.firewall.rules import PortFilter
+from kairos_sdk.firewall.settings import Policy
+from kairos_sdk.host.listening_ports import outside_listeners, ports_of_commands
 from kairos_sdk.text import clean
 
 MAX_NAMED = 3
-"""Applications or clients that a message names. It counts the others."""
+"""Settings that a message names. It counts the others."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,7 +45,17 @@ class UpgradedNode:
         """Return the ports and the networks of Kubernetes, for every role that this node may have."""
         roles = possible_roles(self.config, self.plugins) or (Role.MASTER, Role.WORKER)
         inbound = inbound_of_roles(self.config, self.plugins, roles)
-        return with_interfaces(PortFilter.of(closed_ports_of(self.config, self.plugins, inbound)))
+        ports = PortFilter.of(closed_ports_of(self.config, self.plugins, inbound), Policy.of(self.config))
+        listening = ports_of_commands(outside_listeners(), ports.inbound.commands)
+        ports = replace(with_interfaces(ports), listening=tuple(sorted(listening)))
+        return with_open_cards(ports, has_other_nodes=self._has_other_nodes())
+
+    def _has_other_nodes(self) -> bool:
+        try:
+            machines = ApiClient(self.api, {}).status()["machines"]
+        except ControlError:
+            return True
+        return sum(each["role"] not in (None, "", Role.NONE) for each in machines) > 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,14 +65,6 @@ class Interruption:
     effect: str
     setting: str
     value: object
-
-
-@runtime_checkable
-class CheckingJob(Protocol):
-    """A plugin's job that has a check of its own."""
-
-    def check_upgrade(self, node: UpgradedNode) -> Iterable[Interruption]:
-        """Return what the job's new defaults would stop. The job does not run, so this may block."""
 
 
 def some_of(names: Iterable[str]) -> str:

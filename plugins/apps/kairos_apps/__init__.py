@@ -6,8 +6,7 @@ from collections.abc import Sequence
 from importlib import import_module
 
 from kairos_apps.controller_jobs import LoadBalancersJob, ServicePortsJob, ZonesJob
-from kairos_apps.job import AppsJob, AppsService, PrivatePortsJob
-from kairos_apps.settings import AppSettings
+from kairos_apps.job import AppsJob, AppsService
 from kairos_core import Job, PeerService, Register, VpnSettings, hookimpl
 from kairos_core.interfaces.loss import LossHandler
 
@@ -15,7 +14,6 @@ from kairos_core.interfaces.loss import LossHandler
 @hookimpl
 def register_job(register: Register[Job]) -> None:
     register("apps", AppsJob, settings=VpnSettings, section="p2p.vpn", needs_root=False)
-    register("private-ports", PrivatePortsJob, settings=AppSettings, section="p2p.apps")
     register("load-balancers", LoadBalancersJob, settings=VpnSettings, section="p2p.vpn", needs_root=True)
     register("service-ports", ServicePortsJob, settings=VpnSettings, section="p2p.vpn", needs_root=True)
     register("zones", ZonesJob, needs_root=True)

@@ -32,7 +32,7 @@ class LoadBalancersJob(JobWithParts):
 
 
 class ServicePortsJob(JobWithParts):
-    """Lists the ports that Services open on the nodes, and keeps Services off the ports that the nodes need."""
+    """Keeps Services off the ports that the nodes need."""
 
     name = "service-ports"
 
@@ -45,8 +45,18 @@ class ServicePortsJob(JobWithParts):
         supervisor.add_when(
             "controller",
             condition=lambda: host.kubeconfig and host.me.address,
-            create=lambda: ServicePorts(host, (host.vpn_subnet or self._pool) if self._pool else None),
+            create=lambda: self._create(host),
         )
+
+    def _create(self, host: JobHost) -> ServicePorts:
+        _keep_list_for_0_9(host)
+        return ServicePorts(host, (host.vpn_subnet or self._pool) if self._pool else None)
+
+
+def _keep_list_for_0_9(host: JobHost) -> None:
+    """Without a master's list, a machine of 0.9.0 opens all node ports. So the last list stays, or an empty one."""
+    entry = host.cluster_entries("service-ports").get(host.me.peer, {"open": []})
+    host.publish("service-ports", {**entry, "is_stale": True})
 
 
 class ZonesJob(JobWithParts):

@@ -1,4 +1,4 @@
-"""The jobs `apps` and `private-ports`, and the peer service `apps`. They load their code only where it is needed."""
+"""The job `apps` and the peer service `apps`. They load their code only where it is needed."""
 # ruff: noqa: PLC0415
 
 from __future__ import annotations
@@ -7,12 +7,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kairos_apps.lan_only import examine_lan_only
 from kairos_apps.listing import (
     NOT_SERVED,
-    PRIVATE_PORTS,
     TOPIC,
     WORKLOAD_HEALTH,
     Outage,
@@ -20,16 +19,12 @@ from kairos_apps.listing import (
     outages_in,
     responsible_master,
 )
-from kairos_apps.settings import AppSettings
-from kairos_core import ControlError, EngineState, Finding, Job, JobHost, PeerService, Severity, Stream, VpnSettings
+from kairos_core import ControlError, Finding, JobHost, PeerService, Severity, Stream, VpnSettings
 from kairos_core.interfaces.supervision import JobWithParts, Supervisor
 from kairos_core.model import Cause, Command, FindingKind, Remedy
 from kairos_sdk.text import clean
 lazy from kairos_apps.master import IngressPublisher
 lazy from kairos_apps.monitor import Monitor
-
-if TYPE_CHECKING:
-    from kairos_app.cli.upgrade_checks.upgraded_node import Interruption, UpgradedNode
 
 _OUTAGES = "outages"
 """The check for a problem of one application. The health summary ignores it, even if it is wrong."""
@@ -69,8 +64,7 @@ class AppsJob(JobWithParts):
     async def _start_on_master(self, supervisor: Supervisor) -> None:
         host = supervisor.host
         await host.wait_until(lambda: host.kubeconfig)
-        ports = host.job(PRIVATE_PORTS)
-        self._publisher = IngressPublisher(host, is_closed=isinstance(ports, PrivatePortsJob) and ports.is_default)
+        self._publisher = IngressPublisher(host)
         supervisor.add("ingresses", self._publisher)
         supervisor.start("monitor", partial(self._run_monitor, host, self._publisher))
 
@@ -198,47 +192,3 @@ class AppsService(PeerService):
         from kairos_sdk.peers.messages import answer
 
         await answer(stream, lambda request: answer_request(host, request))
-
-
-class PrivatePortsJob(Job):
-    """Closes the applications' ports to the internet, or to everything but the VPN."""
-
-    protects_kubernetes = True
-
-    def __init__(self, settings: AppSettings | None = None) -> None:
-        self._private = (settings or AppSettings()).private
-
-    @property
-    def is_default(self) -> bool:
-        """True if the user has not said who may reach the applications."""
-        return self._private is None
-
-    async def run(self, host: JobHost) -> None:
-        if host.is_bridge:  # it must not touch the table of an agent on the same machine
-            return
-        marker = host.state_directory / PRIVATE_PORTS
-        if self._private is False:
-            if marker.exists():
-                self.remove()
-                marker.unlink()
-            return
-        if self.is_default:
-            await host.wait_until(lambda: host.engine_state is not EngineState.ABSENT)
-            from kairos_sdk.engine.foreign import wait_while_foreign
-
-            await wait_while_foreign(host)  # its applications are not ours to close
-        from kairos_apps.private_ports import keep_ports_closed
-
-        marker.touch()
-        await keep_ports_closed(host, admits_lan=self.is_default)
-
-    def check_upgrade(self, node: UpgradedNode) -> Iterator[Interruption]:
-        """Return the applications that an upgrade would close to the internet."""
-        from kairos_apps.upgrade_check import public_applications
-
-        return public_applications(node)
-
-    def remove(self) -> Sequence[str]:
-        from kairos_apps.private_ports import open_ports
-
-        return open_ports()

@@ -2,7 +2,6 @@
 
     hosts      [host, index into addresses, "NAMESPACE/SERVICE:PORT" or "", has a certificate] for each host
     addresses  lists of IP addresses
-    ports      the node ports of ports 80 and 443
     key        the public key of the intermediate CA
     problems   up to six [message, remedy]
     details    the `code`, `subject` and `commands` of each of those, and `is_wrong` if it is more than a note
@@ -37,14 +36,6 @@ MAX_OUTAGES = 12
 NOT_SERVED = "application-not-served"
 """The code of the finding that no ingress controller serves a host, or that the host has no name."""
 
-SERVICE_PORTS = "service-ports"
-"""The topic in which each master lists the ports that Services open on the nodes."""
-
-PRIVATE_PORTS = "private-ports"
-"""A job, and its file in the state directory, which has the node ports that stay open while it closes the others."""
-
-WEB_PORTS = (80, 443)
-
 AUTHORITIES = "https/"
 """The prefix of the signed values that hold each cluster's CA certificates. The cluster's name follows it."""
 
@@ -73,9 +64,9 @@ class Application:
         return {**asdict(self), "url": self.url}
 
 
-def responsible_master(host: JobHost, topic: str = TOPIC) -> tuple[PeerId | None, Mapping[str, Any]]:
+def responsible_master(host: JobHost) -> tuple[PeerId | None, Mapping[str, Any]]:
     """Return the master whose list counts, and its entry. Online masters with a working API server come first."""
-    entries = host.cluster_entries(topic)
+    entries = host.cluster_entries(TOPIC)
     cluster = host.cluster if entries else None
 
     def rank(peer: PeerId) -> tuple[bool, bool, PeerId]:

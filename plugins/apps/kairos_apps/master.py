@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING
 
 from kairos_apps import sources
 from kairos_apps.certificates import Signer
-from kairos_apps.closed_domains import ClosedDomains
 from kairos_apps.entry import with_problems
 from kairos_apps.ingresses import OWNER
 from kairos_apps.listing import AUTHORITIES, TOPIC, applications, responsible_master
@@ -53,10 +52,9 @@ class IngressPublisher:
     """The master's part of the job `apps`. Until the cluster has an Ingress or an HTTPRoute, it only watches for one.
 
     `states` has all hosts. It is outdated unless `is_current`. The `listeners` are called when either has changed.
-    With `is_closed`, a public domain is a problem, because the default keeps the internet out.
     """
 
-    def __init__(self, host: JobHost, *, is_closed: bool = False) -> None:
+    def __init__(self, host: JobHost) -> None:
         self.states: tuple[HostState, ...] = ()
         self.is_current = False
         self.listeners: list[Callable[[], None]] = []
@@ -64,8 +62,6 @@ class IngressPublisher:
         self._changed = asyncio.Event()
         self._sources = sources.Sources(cache_of(host), self._changed.set)
         self._writer = Writer(self._connect, self._changed.set)
-        self._is_closed = is_closed
-        self._closed_domains = ClosedDomains(self._changed.set)
         self._holders: Mapping[str, str] = {}
         self._users_secrets: Collection[str] = ()
 
@@ -83,7 +79,6 @@ class IngressPublisher:
         async with aclosing(self._sources), asyncio.TaskGroup() as tasks:
             tasks.create_task(self._follow_network())
             tasks.create_task(self._writer.run())
-            tasks.create_task(self._closed_domains.run())
             while True:
                 self._changed.clear()
                 began = time.monotonic()
@@ -122,8 +117,6 @@ class IngressPublisher:
         plan = await asyncio.to_thread(make_plan, self._snapshot(issuer))  # with thousands of hosts, it takes a while
         self._holders = plan.holders
         self._users_secrets = plan.users_secrets
-        if self._is_closed:
-            self._closed_domains.check(each.host for each in plan.states)
         self._host.publish(TOPIC, plan.entry or None)
         is_responsible = responsible_master(self._host)[0] in (None, self._host.me.peer)
         self._writer.want(plan.changes if is_responsible else (), issuer)
@@ -140,7 +133,6 @@ class IngressPublisher:
             gateways=objects(sources.GATEWAYS),
             classes=objects(sources.CLASSES).keys(),
             secrets=objects(sources.SECRETS),
-            node_ports=list(objects(sources.NODE_PORTS).values()),
             reserved=self._reserved_names(),
             recorded=next(iter(objects(sources.HOLDERS).values()), {}),
             holders=self._holders,
@@ -152,7 +144,7 @@ class IngressPublisher:
             root=certificates.get("root", ""),
             key=issuer.public_key if issuer else None,
             signer=issuer.signer if issuer else Signer(problem=why_no_issuer),
-            problems=[*self._closed_domains.problems, *self._problems_of_the_ca(issuer), *self._problems_of_tables()],
+            problems=[*self._problems_of_the_ca(issuer), *self._problems_of_tables()],
             failures=self._writer.failures,
             now=self._now(),
         )

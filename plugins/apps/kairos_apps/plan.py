@@ -27,9 +27,6 @@ ROOT_NAME = "kairos-root-ca.crt"
 MAX_ADDRESSES = 16
 """Addresses of the ingress controller that a host lists."""
 
-MAX_PORTS = 128
-"""Node ports that the entry lists."""
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Snapshot:
@@ -47,7 +44,6 @@ class Snapshot:
     gateways: Mapping[str, Gateway]
     classes: Collection[str]
     secrets: Mapping[str, Certificate]
-    node_ports: Sequence[tuple[str, tuple[int, ...]]]
     reserved: Collection[str]
     recorded: Mapping[str, str]
     holders: Mapping[str, str]
@@ -229,12 +225,7 @@ def _changes_for_the_ca(seen: Snapshot) -> Iterator[Change]:
 
 
 def _other_fields(seen: Snapshot) -> dict[str, Any]:
-    fields: dict[str, Any] = {}
-    if ports := [port for _, ports in sorted(seen.node_ports) for port in ports]:
-        fields["ports"] = sorted(set(ports[:MAX_PORTS]))  # those of the oldest Services, such as the controller's
-    if seen.key is not None:
-        fields["key"] = seen.key
-    return fields
+    return {} if seen.key is None else {"key": seen.key}
 
 
 def _problems_of(states: Iterable[HostState], seen: Snapshot) -> list[Problem]:

@@ -1,18 +1,16 @@
-"""On a master, tells the nodes which ports the Services open, and keeps the Services off the reserved ports."""
+"""On a master, keeps the Services off the reserved ports."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Container, Iterator, Mapping, Sequence
 from ipaddress import IPv4Network, ip_address
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from kairos_apps.controller import RESYNC, Controller
-from kairos_apps.listing import SERVICE_PORTS, WEB_PORTS
 from kairos_apps.port_policies import policies
 from kairos_core import ApiServerUnavailableError, EngineError, Finding, JobHost, Severity
 from kairos_core.interfaces.job import ReservedPort
-from kairos_core.kubernetes.objects import MANAGED_BY
 from kairos_core.model import Command, Remedy
 from kairos_sdk.firewall.reserved_ports import purposes_of, reserved_ports
 from kairos_sdk.kubernetes.cache import Query, cache_of
@@ -21,8 +19,8 @@ from kairos_sdk.text import clean
 
 CHECK = "reserved ports"
 
-MAX_OPEN = 3000
-"""Node ports that the entry lists, at 3 bytes each. Kubernetes' default range has 2,768."""
+MAX_ITEMS = 3000
+"""Ports, addresses or source ranges that are read from one Service."""
 
 MAX_FINDINGS = 10
 
@@ -30,14 +28,12 @@ MAX_FINDINGS = 10
 class Service(NamedTuple):
     """A Service that can be reached from outside the cluster.
 
-    `ports` has the protocol in lower case, the port, and the node port or 0. `addresses` are its external ones.
-    `is_from_kairos` is True if a plugin has created it, as for a shared Service.
+    `ports` has the protocol in lower case, and the port. `addresses` are its external ones.
     """
 
     type: str
     has_class: bool
-    is_from_kairos: bool
-    ports: tuple[tuple[str, int, int], ...]
+    ports: tuple[tuple[str, int], ...]
     addresses: tuple[str, ...]
     source_ranges: tuple[IPv4Network, ...]
 
@@ -49,24 +45,19 @@ def read_service(item: Object) -> Service | None:
     addresses = (*(spec.get("externalIPs") or ()), *(each["ip"] for each in ingress if "ip" in each))
     if spec.get("type") not in ("NodePort", "LoadBalancer") and not addresses:
         return None
-    ports = tuple(
-        (each.get("protocol", "TCP").lower(), each["port"], each.get("nodePort", 0))
-        for each in (spec.get("ports") or ())[:MAX_OPEN]
-    )
+    ports = tuple((each.get("protocol", "TCP").lower(), each["port"]) for each in (spec.get("ports") or ())[:MAX_ITEMS])
     ranges = spec.get("loadBalancerSourceRanges") or ()
-    labels = item["metadata"].get("labels") or {}
     return Service(
         type=spec.get("type", ""),
         has_class="loadBalancerClass" in spec,
-        is_from_kairos=labels.get(MANAGED_BY, "").startswith("kairos-"),
         ports=ports,
-        addresses=addresses[:MAX_OPEN],
-        source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_OPEN] if ":" not in each),
+        addresses=addresses[:MAX_ITEMS],
+        source_ranges=tuple(IPv4Network(each.strip(), strict=False) for each in ranges[:MAX_ITEMS] if ":" not in each),
     )
 
 
 class ServicePorts(Controller):
-    """Runs on every master, so that the list in the ledger outlives any of them."""
+    """Runs on every master, so that each one reports the conflicts."""
 
     def __init__(self, host: JobHost, pool: IPv4Network | None) -> None:
         super().__init__(host)
@@ -79,18 +70,9 @@ class ServicePorts(Controller):
     def is_responsible(self) -> bool:
         return self.host.kubeconfig is not None
 
-    def mark_stale(self) -> None:
-        if entry := self.host.cluster_entries(SERVICE_PORTS).get(self.host.me.peer):
-            self.host.publish(SERVICE_PORTS, {**entry, "is_stale": True})
-
     async def reconcile(self, client: KubernetesClient) -> Sequence[Finding]:
-        table = self.table(cache_of(self.host), Query("Service", read_service))
-        services = dict(table.objects)
+        services = self.watched("Service", read_service)
         has_host_ports = any(map(_is_balancer, services.values())) and self._has_service_lb()
-        # After a restart, only the last entry has the ports of a Service that cannot be read.
-        earlier = self._open_ports() if table.problems.keys() - services.keys() else ()
-        entry = entry_for(services, earlier=earlier)
-        self.host.publish(SERVICE_PORTS, entry)
         if not self._reserved:
             inbound = (await self.host.closed_ports()).inbound
             ports = reserved_ports(self.host.reserved_ports(), inbound)
@@ -98,7 +80,6 @@ class ServicePorts(Controller):
             self._shared = [each for each in ports if each.is_only_in_vpn]
         await self._apply_policies(client)
         findings = list(self._conflicts(services, has_host_ports=has_host_ports))[:MAX_FINDINGS]
-        findings += limit_findings(entry)
         if self._policy_error and has_host_ports:
             self.check_later()
             message = f"Kubernetes does not refuse Services on the nodes' own ports: {self._policy_error}"
@@ -112,10 +93,6 @@ class ServicePorts(Controller):
                 )
             )
         return findings
-
-    def _open_ports(self) -> Sequence[int]:
-        ports: Sequence[int] = self.host.cluster_entries(SERVICE_PORTS).get(self.host.me.peer, {}).get("open", ())
-        return ports
 
     def _has_service_lb(self) -> bool:
         """Return True if k3s' ServiceLB runs. Its DaemonSets exist also while all their pods are refused."""
@@ -165,30 +142,7 @@ class ServicePorts(Controller):
 
 
 def _first_port(service: Service, among: Container[tuple[str, int]]) -> tuple[str, int] | None:
-    return next(((protocol, port) for protocol, port, _ in service.ports if (protocol, port) in among), None)
-
-
-def entry_for(services: Mapping[str, Service], *, earlier: Sequence[int] = ()) -> dict[str, Any]:
-    """Return a master's ledger entry. The plugin's README describes the format.
-
-    The `earlier` node ports stay open, unless one of the `services` has them.
-    """
-    open_ports = set(earlier).difference(node_port for each in services.values() for _, _, node_port in each.ports)
-    for service in services.values():
-        if service.type == "NodePort" and not service.is_from_kairos:  # only the owner opens a port to the internet
-            open_ports.update(node_port for _, port, node_port in service.ports if port not in WEB_PORTS)
-    return {"open": sorted(open_ports - {0})[:MAX_OPEN]}
-
-
-def limit_findings(entry: Mapping[str, Any]) -> Iterator[Finding]:
-    """Yield a finding if an entry has no room for more node ports."""
-    if len(entry["open"]) >= MAX_OPEN:
-        message = (
-            f"the Services have reached the limit of {MAX_OPEN} node ports: those above {entry['open'][-1]} "
-            "are as private as a LoadBalancer Service"
-        )
-        remedy = Remedy("Give some Services the type ClusterIP. See: ", Command("kubectl get services -A"))
-        yield Finding(CHECK, Severity.NOTE, message, remedy, code="too-many-node-ports")
+    return next((port for port in service.ports if port in among), None)
 
 
 def _is_balancer(service: Service) -> bool:

@@ -11,7 +11,6 @@ from kairos_apps.changes import Target
 from kairos_apps.gateways import GATEWAY_KIND, GROUP, ROUTE_KIND, read_gateway, read_route
 from kairos_apps.holders import RECORD, read_holders
 from kairos_apps.ingresses import KIND, read_ingress
-from kairos_apps.listing import WEB_PORTS
 from kairos_apps.plan import KEY_SECRET, ROOT_NAME
 from kairos_core import SecretStr
 from kairos_sdk.kubernetes.cache import Cache, Query
@@ -30,13 +29,6 @@ def _definition(resource: str) -> Query[bool]:
         return any(each["name"] == "v1" and each["served"] for each in item["spec"]["versions"]) or None
 
     return _only(Target("apiextensions.k8s.io/v1/CustomResourceDefinition", "", f"{resource}.{GROUP}"), is_served)
-
-
-def _web_node_ports(service: Object) -> tuple[str, tuple[int, ...]] | None:
-    """Return when a Service was created, and its node ports for 80 and 443."""
-    ports = service.get("spec", {}).get("ports") or ()
-    found = tuple(each["nodePort"] for each in ports if each["port"] in WEB_PORTS and each.get("nodePort"))
-    return (service["metadata"].get("creationTimestamp", ""), found) if found else None
 
 
 def _node_addresses(node: Object) -> list[str]:
@@ -61,7 +53,6 @@ ROUTES = Query(ROUTE_KIND, read_route)
 GATEWAY_DEFINITION = _definition("gateways")
 GATEWAYS = Query(GATEWAY_KIND, read_gateway)
 CLASSES = Query("networking.k8s.io/v1/IngressClass", _active_name)
-NODE_PORTS = Query("Service", _web_node_ports)
 NODES = Query("Node", _node_addresses)
 HOLDERS = _only(RECORD, read_holders)
 KEY = _only(KEY_SECRET, _key)
@@ -108,7 +99,7 @@ class Sources:
             if self._has(ROUTES):
                 wanted += [GATEWAY_DEFINITION, GATEWAYS] if self._has(GATEWAY_DEFINITION) else [GATEWAY_DEFINITION]
         if self._has(INGRESSES) or self._has(ROUTES):
-            wanted += [CLASSES, NODE_PORTS, SECRETS]
+            wanted += [CLASSES, SECRETS]
         if has_https:
             wanted += [KEY, NAMESPACES, ROOTS, SECRETS]
         if NODES in self.tables or self._addresses() - set(members):

@@ -13,7 +13,7 @@ from kairos_apps.authority import Authority, format_key, new_key, parse, parse_k
 from kairos_apps.gateways import GROUP
 from kairos_apps.holders import BINDING
 from kairos_apps.ingresses import KIND
-from kairos_apps.job import AppsJob, PrivatePortsJob
+from kairos_apps.job import AppsJob
 from kairos_apps.listing import applications, responsible_master
 
 from kairos_core import ClusterInfo, Identity, Member, PeerId, SecretStr
@@ -116,10 +116,8 @@ def verify(chain, host, root=ROOT):
     PolicyBuilder().store(Store([parse(root.certificate)])).build_server_verifier(x509.DNSName(host)).verify(leaf, rest)
 
 
-@pytest.mark.parametrize("job", [AppsJob, PrivatePortsJob])
-async def test_the_jobs_conform(job, monkeypatch):
-    monkeypatch.setattr("kairos_sdk.kernel.nft.find_nft", lambda: None)  # leave this machine's tables alone
-    await check_job(job)
+async def test_the_job_conforms():
+    await check_job(AppsJob)
 
 
 def test_the_root_is_reproducible_and_valid_only_below_kairos():
@@ -259,16 +257,13 @@ async def test_a_master_issues_certificates_only_when_the_first_one_is_offline(m
     await master.until_listed("https://shop.kairos")
 
 
-async def test_the_list_stays_when_kubernetes_stops_and_has_the_web_node_ports(master):
-    spec = {"type": "LoadBalancer", "ports": [{"port": 443, "nodePort": 30443}, {"port": 22, "nodePort": 30022}]}
-    await master.api.create({"kind": "Service", "metadata": {"namespace": "default", "name": "lb"}, "spec": spec})
+async def test_the_list_stays_when_kubernetes_stops(master):
     await master.add("shop", "shop.kairos")
     await master.until_listed("http://shop.kairos")
     master.kubeconfig = None
     master.wake()
     await master.until(lambda: "is_stale" in responsible_master(master)[1])
     await master.until_listed("http://shop.kairos")
-    assert responsible_master(master)[1]["ports"] == [30443]
 
 
 @pytest.mark.parametrize("tls", [[{"hosts": ["shop.kairos"]}], [{"hosts": ["shop.example"], "secretName": "public"}]])

@@ -22,7 +22,6 @@ EMPTY = Snapshot(
     gateways={},
     classes=(),
     secrets={},
-    node_ports=(),
     reserved=(),
     recorded={},
     holders={},
@@ -147,9 +146,8 @@ def test_the_entry_always_fits_into_the_ledger(seed):
         )
         for number in range(1200)
     ]
-    ports = [("", (port,)) for port in range(30000, 32768)]
     hosts = [host for each in ingresses for host in each.backends]
-    plan = plan_for(*ingresses, node_ports=ports, classes=["traefik"], listed=hosts[: seed * 100])
+    plan = plan_for(*ingresses, classes=["traefik"], listed=hosts[: seed * 100])
     assert len(pack(plan.entry | {"is_stale": True})) <= MAX_VALUE
     assert "more problems" in plan.entry["problems"][-1][0]
 

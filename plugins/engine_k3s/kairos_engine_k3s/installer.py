@@ -44,6 +44,7 @@ from kairos_engine_k3s.release import (
 from kairos_engine_k3s.settings import Install
 from kairos_sdk.engine.etcd_versions import etcd_step_problem
 from kairos_sdk.host.blocking import finish_in_thread, in_thread
+from kairos_sdk.host.nftables import MOVED_BUNDLE
 from kairos_sdk.host.partial_download import InvalidReleaseError
 from kairos_sdk.service.definition import File
 from kairos_sdk.service.installed_files import Disk
@@ -164,10 +165,18 @@ class Installer:
         """
         if not self._install.version or await asyncio.to_thread(self.has_run):
             return
+        await self.unpack(data_directory)
+        await self.provide_images(data_directory)
+
+    async def unpack(self, data_directory: str) -> None:
+        """Provide k3s, and let it unpack the programs that it contains. Raises EngineError."""
         program = await self.provide_program()
         await finish_in_thread(partial(self._disk.remember, data_directory=data_directory))  # for the removal
-        await self.provide_images(data_directory)
         await unpack_program(program, self._disk.path(data_directory))
+        if data_directory != DATA_DIRECTORY:
+            with suppress(OSError):  # it exists already, or the firewall reports that nft is missing
+                link = self._disk.path(MOVED_BUNDLE)
+                await asyncio.to_thread(link.symlink_to, self._disk.path(f"{data_directory}/data/current/bin/aux"))
 
     async def _find_or_install(self) -> str:
         from kairos_engine_k3s.airgap import program_in  # noqa: PLC0415 - a node may never run Kubernetes

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
@@ -104,6 +104,8 @@ def inbound_of(launch: Launch, tunnel_ports: Iterable[int] = ()) -> Inbound:
         api,
         has_custom_cni=launch.has_custom_cni,
         bindings=_bindings(launch),
+        bound_ports=_bound_ports(ports, api),
+        commands=("k3s server", "k3s agent"),
         server_port=launch.port,
     )
 
@@ -117,12 +119,33 @@ def _tunnels(backend: str, further: Iterable[int]) -> list[str]:
 
 
 def _bindings(launch: Launch) -> tuple[tuple[str, str], ...]:
-    if not any(argument_value(launch.effective, flag) for flag in ("node-ip", "flannel-iface")):
-        return (("replace_args", "true"),)  # k3s then takes the interface of the default route
-    flags = ["node-ip", "advertise-address"]
+    """Return the flags that choose where other nodes connect. Only `replace_args` can leave out Kairos' own.
+
+    Without --node-ip, k3s takes the address of --flannel-iface. Without that, both take the default route's interface.
+    Source: k3s-io/k3s, pkg/agent/config/config.go and pkg/agent/flannel/flannel.go (LookupExtInterface).
+    """
+    names = ["node-ip", "advertise-address"]
     if not launch.has_custom_cni:
-        flags.append("node-external-ip" if launch.master.is_on("flannel-external-ip") else "flannel-iface")
-    return tuple((f"--{flag}", value) for flag in flags if (value := argument_value(launch.effective, flag)))
+        names.append("node-external-ip" if launch.master.is_on("flannel-external-ip") else "flannel-iface")
+    given = {f"--{name}": value for name in names if (value := argument_value(launch.effective, name))}
+    interface = argument_value(launch.effective, "flannel-iface")
+    if "--node-ip" not in given:
+        given["replace_args"] = interface or Inbound.DEFAULT_ROUTE
+    if not interface and not launch.has_custom_cni:
+        given["--flannel-iface"] = Inbound.DEFAULT_ROUTE
+    return tuple(given.items())
+
+
+def _bound_ports(ports: Sequence[str], api: tuple[str, ...]) -> dict[str, tuple[str, ...]]:
+    tunnels = tuple(port for port in ports if port.endswith("/udp"))
+    of_node = tuple(port for port in ports if port not in tunnels)
+    return {
+        "--node-ip": of_node,
+        "replace_args": of_node,
+        "--advertise-address": api,
+        "--flannel-iface": tunnels,
+        "--node-external-ip": tunnels,
+    }
 
 
 def _number(text: str | None, usual: int) -> int:

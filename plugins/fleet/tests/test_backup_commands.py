@@ -56,6 +56,7 @@ class Agents:
             transport={"port": self.ports[-1]},
             plugins={"discovery": [], "networks": [], "jobs": ["fleet"]},
             vpn={"create": False, "use": False},
+            apps={"private": False},  # leave this machine's firewall alone
         )
         plugins, run, is_serving = load_plugins(), self.directory / name / "run", asyncio.Event()
         config = parse_config([(name, text)], plugins.sections())

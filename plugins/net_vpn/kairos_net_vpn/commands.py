@@ -144,7 +144,7 @@ peer.aliases = {"list": "vpn peers"}
     metavar="TARGET[:PORTS]",
     multiple=True,
     help="What the guest may reach; repeatable. TARGET is `nodes`, `internet`, a node name, an address or a CIDR. "
-    "`default` is DNS, HTTP, HTTPS and NodePorts on all nodes, `all` is everything. "
+    "`default` is DNS, HTTP and HTTPS on all nodes, `all` is everything. "
     "If omitted, an existing guest keeps its rules and a new one gets `default`.",
 )
 @click.option("--keepalive", type=WholeSeconds(0, 3600), default=0, help="Keepalive interval; use 25s behind NAT.")

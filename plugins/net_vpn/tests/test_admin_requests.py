@@ -88,7 +88,7 @@ async def test_adding_a_guest_again_updates_it_and_keeps_its_address(requests: A
 async def test_a_guest_keeps_its_access_rules_until_they_are_replaced(
     requests: AdminRequests, ledger: SharedLedger
 ) -> None:
-    assert (await add(requests))["allow"] == ["nodes:53,80,443,30000-32767"]
+    assert (await add(requests))["allow"] == ["nodes:53,80,443"]
     (entry,) = ledger.topics[guests.GUESTS_TOPIC].values()
     assert entry["peers"] == {}, "older versions read only this field, and cannot enforce rules"
     for rules in (["nodes:22"], ["all"]):

@@ -28,7 +28,8 @@ CURL = ("curl", "-sSf", "--noproxy", "*", "--max-time", "20")
 """An address that counts as public. Its network was shut down (RFC 3701), and it exists only in the lab."""
 
 TRANSLATION = """table inet host_ports { chain prerouting {
-type nat hook prerouting priority dstnat; tcp dport { 80, 30080, 30099 } redirect to :8000
+type nat hook prerouting priority dstnat; tcp dport 30080 meta mark set 0x4000
+tcp dport { 80, 30080, 30099 } redirect to :8000
 }; }"""
 
 

@@ -1,25 +1,26 @@
-"""Clusters of 0.8.0 are upgraded, and lose no request to the defaults that close ports.
+"""Clusters of earlier releases are upgraded, and lose no request to the defaults that close ports.
 
 The engine is the fake k3s, unless KAIROS_TEST_ENGINE selects another.
 """
 
 import json
 import os
+import re
 import sys
 from contextlib import asynccontextmanager
+from functools import partial
 
 import pytest
 
-from kairos_testing.kubernetes.images import BUSYBOX
 from kairos_testing.kubernetes.ingress import ingress_object
 from kairos_testing.kubernetes.kubectl import Kubectl, eventually
 from kairos_testing.lab import LabError
 from kairos_testing.lab.hosting import Hosting
 from kairos_testing.ssh_site import TIMEOUT
+from tests.system.deploy.test_tutorial import master_of
 from tests.system.deploy.test_upgrade_and_return import builds, copy_to_laptop, install_on_laptop, kubernetes_starts
 from tests.system.engines import distribution_with_addons, provide_ingress
-from tests.system.security.test_defaults import PAGE, serve_like_service_lb
-from tests.system.security.visitors import daemon_set
+from tests.system.security.test_open_ports import PAGE, create_in_fake, serve_like_kube_proxy, service, web_pods
 
 pytestmark = [pytest.mark.system, pytest.mark.thorough, pytest.mark.acceptance, pytest.mark.timeout(2400)]
 
@@ -47,6 +48,15 @@ def request(address, host):
     return f"curl -sf --noproxy '*' -m 20 -H 'Host: {host}' http://{address} | grep -q '{PAGE}'"
 
 
+async def vpn_address(node):
+    return json.loads((await node.run("/usr/local/bin/kairos", "status", "--json")).stdout)["me"]["address"]
+
+
+def suggested_line(refused):
+    assert refused.code == 1
+    return re.search(r"upgrade again: (p2p: \{.*\})", refused.stderr)[1]
+
+
 async def deploy_application(site, host):
     """Deploy one node with an application. Return its public address, and a host on the internet."""
     node = await site.add("node")
@@ -63,14 +73,11 @@ async def deploy_application(site, host):
     if IS_REAL:
         kubectl = Kubectl.with_kubeconfig(node, (await node.run("/usr/local/bin/kairos", "get-kubeconfig")).stdout)
         await provide_ingress(distribution, kubectl)
-        script = f"mkdir /www; echo '{PAGE}' >/www/index.html; exec httpd -f -h /www -p 8080"
-        container = {"image": BUSYBOX, "imagePullPolicy": "Never", "command": ["sh", "-c", script]}
-        spec = {"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]}
-        service = {"apiVersion": "v1", "kind": "Service", "metadata": ingress["metadata"], "spec": spec}
-        await kubectl.apply(daemon_set("default", "web", container), service, ingress)
+        await kubectl.apply(web_pods(), service("web", "ClusterIP", 80), ingress)
     else:
-        status = json.loads((await node.run("/usr/local/bin/kairos", "status", "--json")).stdout)
-        await serve_like_service_lb(node, status["me"]["address"], ingress)
+        address = await vpn_address(node)
+        await serve_like_kube_proxy(node, address, [80])
+        await create_in_fake(node, ingress | {"status": {"loadBalancer": {"ingress": [{"ip": address}]}}})
     await eventually(lambda: outsider.run("sh", "-c", request(public.ipv4, host)), TIMEOUT)
     await eventually(lambda: site.sh(f"kairos open | grep {host}"), TIMEOUT)
     return public.ipv4, outsider
@@ -111,12 +118,12 @@ async def test_a_cluster_from_a_token_keeps_its_lan_and_a_client_of_its_api(site
     async with losing_no_request(neighbor, request(node.ipv4, "shop.kairos")):
         await install_on_laptop(site, site.archive)
         refused = await site.sh("kairos deploy --update node", check=False)
-        assert refused.code == 1
-        assert f"close Kubernetes' ports to {neighbor.ipv4}" in refused.stderr
-        assert "upgrade again: p2p: {vpn: {firewall: false}}" in refused.stderr
+        assert "6443" in suggested_line(refused)
+        assert f"close port 6443 to private networks (in use, as by {neighbor.ipv4})" in refused.stderr
         assert builds(site) == {old.parent.name}
 
-        site.file(FILE).write_text(site.file(FILE).read_text().replace("p2p:\n", "p2p:\n  vpn: {firewall: false}\n"))
+        only_lan = "p2p:\n  open_ports: {private: [80-443, 6443, 30000-32767]}\n"
+        site.file(FILE).write_text(site.file(FILE).read_text().replace("p2p:\n", only_lan))
         await site.sh("kairos deploy --update node")
         assert builds(site) == {site.archive.parent.name}
         await until_closed(outsider, public, "shop.kairos")
@@ -134,16 +141,66 @@ async def test_a_public_site_stays_open_in_an_upgrade_that_the_old_version_start
 
     async with losing_no_request(outsider, request(public, "blog.example.org")):
         refused = await site.sh(upgrade, check=False)
-        assert refused.code == 1
-        assert "close blog.example.org to the internet" in refused.stderr
-        assert "upgrade again: p2p: {apps: {private: false}}" in refused.stderr
+        assert "close port 80 to the internet" in refused.stderr
         assert builds(site) == {old.parent.name}
 
-        await site.sh("echo 'p2p: {apps: {private: false}}' >public.yaml && kairos apply public.yaml --yes")
+        await install_on_laptop(site, site.archive)
+        await site.sh(f"echo '{suggested_line(refused)}' >public.yaml && kairos apply public.yaml --yes")
         await site.sh(upgrade)
         assert builds(site) == {site.archive.parent.name}
     assert await kubernetes_starts(site) == starts
 
-    await site.sh("kairos apply --unset p2p.apps.private --yes")
+    await site.sh("kairos apply --unset p2p.open_ports --yes")
     await until_closed(outsider, public, "blog.example.org")
-    await eventually(lambda: site.sh("kairos doctor | grep -F 'p2p: {apps: {private: false}}'"), 120)
+    await eventually(lambda: site.sh("kairos doctor --json | grep -F 'p2p: {open_ports: {internet: [80]}}'"), 120)
+
+
+async def test_a_public_node_port_of_the_last_release_stays_open_and_the_others_close(site, released_archive):
+    await install_on_laptop(site, released_archive)
+    nodes = [await site.add(name) for name in ("node-1", "node-2")]
+    hosting = await Hosting.start(site.lab)
+    addresses = [(await hosting.add_public_device(node)).ipv4 for node in nodes]
+    outsider = await hosting.add_server("outsider")
+    if IS_REAL:
+        await site.install_kubernetes(await distribution_with_addons())
+    else:
+        site.publish_fake_k3s()
+    await site.sh("kairos deploy node-1 node-2")
+    master = await master_of(site)
+    services = [
+        service("game", "NodePort", 25565, 30565),
+        service("admin", "NodePort", 9000, 30777),
+        service("db", "LoadBalancer", 5432, 31432),
+    ]
+    if IS_REAL:
+        kubectl = Kubectl.with_kubeconfig(master, (await master.run("/usr/local/bin/kairos", "get-kubeconfig")).stdout)
+        await kubectl.apply(web_pods(), *services)
+        await kubectl.run("rollout", "status", "daemonset/web", timeout=TIMEOUT)
+    else:
+        await create_in_fake(master, *services)
+        for node in nodes:
+            await serve_like_kube_proxy(node, await vpn_address(node), [30565, 30777, 5432, 31432])
+    game = " && ".join(request(f"{address}:30565", "game") for address in addresses)
+    await eventually(lambda: outsider.run("sh", "-c", game), TIMEOUT)
+    starts = await kubernetes_starts(site)
+    await install_on_laptop(site, site.archive)
+    upgrade = f"kairos upgrade agent {await copy_to_laptop(site, site.archive)} --yes"
+
+    async with losing_no_request(outsider, game):
+        refused = await site.sh(upgrade, check=False)
+        assert f"close port 30565 to the internet (in use, as by {outsider.ipv4})" in refused.stderr
+        assert suggested_line(refused) == "p2p: {open_ports: {internet: [30565], private: [30777]}}"
+        assert builds(site) == {released_archive.parent.name}
+
+        await site.sh(f"echo '{suggested_line(refused)}' >ports.yaml && kairos apply ports.yaml --yes")
+        await site.sh(upgrade)
+        assert builds(site) == {site.archive.parent.name}
+    assert await kubernetes_starts(site) == starts
+
+    for node, address in zip(nodes, addresses, strict=True):
+        assert "kairos_apps" not in (await node.run("nft", "list", "tables")).stdout
+        for port in (30777, 5432, 31432):
+            await eventually(partial(site.sh, request(f"{node.ipv4}:{port}", "web")), 120)
+            attempt = await outsider.run("curl", "-s", "--noproxy", "*", "-m3", f"http://{address}:{port}", check=False)
+            assert attempt.code == 28, f"port {port} of {node.name} should time out"
+    assert "other settings" not in (await site.sh("kairos doctor", check=False)).stdout

@@ -11,7 +11,7 @@ from tests.system.removal.test_purge import tables
 
 pytestmark = pytest.mark.system
 
-OF_KUBERNETES = {"kairos_apps", "kairos_firewall", "kairos_reserved"}
+OF_KUBERNETES = {"kairos_firewall", "kairos_reserved"}
 
 
 async def test_only_the_ports_of_an_own_kubernetes_are_closed_and_uninstall_warns_of_the_vpn() -> None:

@@ -28,7 +28,7 @@ import socket, sys
 host, port, source, source_port = sys.argv[1:]
 try:
     socket.create_connection((host, int(port)), 1, (source, int(source_port))).close()
-except TimeoutError:
+except TimeoutError, ConnectionRefusedError:
     sys.exit(3)
 """
 LISTEN = """
@@ -39,7 +39,7 @@ signal.pause()
 
 
 async def connects(machine: Machine, host: str, port: int = 6443, source: tuple[str, int] = ("", 0)) -> bool:
-    """Return whether a TCP connection is accepted, or False if it is dropped. Any other outcome fails the test."""
+    """Return whether a TCP connection is accepted. Any outcome but that, silence or a refusal fails the test."""
     done = await machine.run(sys.executable, "-ISc", CONNECT, host, str(port), *map(str, source), check=False)
     assert done.code in (0, 3), done.stderr
     return done.code == 0
@@ -132,11 +132,12 @@ async def test_the_firewall_keeps_ports_closed_from_startup_until_it_is_disabled
     assert await connects(worker.machine, address)
     assert await connects(master.machine.inside(POD), address)
     findings = await doctor(master)
+    assert "private: [6443]" in findings["refused connections"]["remedy"]
     assert [findings[check]["verdict"] for check in ("VPN firewall", "firewall")] == ["ok", "ok"]
 
     await master.stop(signal.SIGTERM)
     assert not await connects(neighbor, master.machine.ipv4)
-    master.configure(network.cloud_config(vpn={"firewall": False}))
+    master.configure(network.cloud_config(vpn={"firewall": False}, apps={"private": False}))
     await master.start()
     await until_table(master.machine, is_loaded=False)
     assert await connects(neighbor, master.machine.ipv4)

@@ -26,7 +26,9 @@ async def until_closed(machine, *ports):
     async with asyncio.timeout(FORMED):
         while True:
             rules = await machine.run("nft", f"list table {TABLE}", check=False)
-            if tuple(map(int, re.findall(r"udp dport (\d+) jump", rules.stdout))) == ports:
+            admitted = re.findall(r'iifname "eth0" .* proto-dst \D*(\d+)\D* accept', rules.stdout)
+            closed = re.findall(r"udp dport (\d+) jump restrict", rules.stdout)
+            if tuple(int(port) for port in closed if port not in admitted) == ports:
                 return
             await asyncio.sleep(0.5)
 
@@ -54,7 +56,6 @@ async def test_a_port_is_open_only_while_its_tunnel_uses_the_lan(lab):
     await shell(other, "ping -c1 -w10 10.42.0.1")
     findings = await doctor(agent)
     assert findings["open tunnel"]["code"] == "tunnel-outside-vpn"
-    assert "4789" not in findings["VPN firewall"]["message"]
 
     await until([agent], lambda seen: "attached" in seen[0]["milestones"], FORMED, "the VPN interface")
     await shell(node, "ip link delete pods", "ip link add pods up type vxlan id 1 dev kairos0 dstport 4789")

@@ -11,11 +11,11 @@ from dataclasses import replace
 from ipaddress import ip_network
 
 import pytest
-from kairos_apps.private_ports import format_table
 
 from kairos_core import Inbound
 from kairos_core.host.lan_addresses import LanAddress
-from kairos_sdk.firewall.rules import PortFilter
+from kairos_sdk.firewall.rules import OpenCard, PortFilter
+from kairos_sdk.firewall.settings import OpenPorts, Policy
 from kairos_testing.agents import Network, install_engine, launch, until
 from kairos_testing.k3s.flannel import POD
 from kairos_testing.kubernetes.kubectl import eventually
@@ -43,6 +43,8 @@ def ask(target):
             return server.recv(100).decode()
     except TimeoutError:
         return "-"
+    except ConnectionRefusedError:
+        return "refused"
 print(*ThreadPoolExecutor(30).map(ask, sys.argv[1:]))
 """
 KUBERNETES = """table inet kubernetes {
@@ -84,12 +86,16 @@ async def serve(machine, name, *ports):
 
 
 async def answers(machine, *targets):
-    """Return the name of the server that answers at each ADDRESS:PORT, or "-" if the packets are dropped."""
+    """Return the name of the server that answers at each ADDRESS:PORT, or "refused", or "-" for silence."""
     return (await machine.run(sys.executable, "-ISc", ASK, *targets)).stdout.split()
 
 
 async def reached(machine, *targets):
-    return [target for target, name in zip(targets, await answers(machine, *targets), strict=True) if name != "-"]
+    return [
+        target
+        for target, name in zip(targets, await answers(machine, *targets), strict=True)
+        if name not in ("-", "refused")
+    ]
 
 
 @pytest.fixture
@@ -135,9 +141,9 @@ def firewall(cluster, node):
     return cluster.script([LanAddress("eth0", node.ipv4)], None)
 
 
-def private(cluster, node, open_ports=(31000,)):
-    table = format_table("kairos0", (), open_ports=open_ports, cluster=cluster, lan=[LanAddress("eth0", node.ipv4)])
-    return f"add table inet kairos_apps\ndelete table inet kairos_apps\n{table}"
+def private(cluster, node, open_ports=("30990-31010", "7", "53/udp")):
+    policy = Policy(closes_kubernetes=False, private=True, open_ports=OpenPorts(private=open_ports))
+    return firewall(replace(cluster, policy=policy), node)
 
 
 @pytest.mark.parametrize("table", [firewall, private])
@@ -147,7 +153,7 @@ async def test_a_route_to_the_clusters_networks_leads_nowhere(node, neighbor, ta
     assert await answers(neighbor, f"{node.ipv4}:22") == ["node"]
     insiders = [node.inside(name) for name in ("kairos0", "cni0", "other-cni")]
     for machine in insiders:  # also the replies from the LAN arrive
-        assert "-" not in await answers(machine, "10.43.0.7:5432", "10.1.0.1:8000", f"{neighbor.ipv4}:8000")
+        assert len(await reached(machine, "10.43.0.7:5432", "10.1.0.1:8000", f"{neighbor.ipv4}:8000")) == 3
     assert await answers(node.inside("docker0"), "10.1.0.2:8000") == ["kairos0"]
 
     await node.run("nft", table(replace(CLUSTER, offered_networks=(f"{neighbor.ipv4}/32",)), node))
@@ -155,19 +161,43 @@ async def test_a_route_to_the_clusters_networks_leads_nowhere(node, neighbor, ta
     assert await reached(neighbor, *ROUTED) == ["10.1.0.1:8000", "10.1.0.2:8000", *balancers]
 
 
-async def test_private_closes_all_that_kubernetes_forwards_except_the_listed_node_ports(node, neighbor):
+async def test_private_closes_all_that_kubernetes_forwards_except_the_open_ports(node, neighbor):
     closed = [*(f"{node.ipv4}:{port}" for port in (5432, 5433, 5434, 5435, 32000)), "fd77::1:5432", "198.51.100.9:5432"]
     kept = [f"{node.ipv4}:{port}" for port in (31000, 8080, 8000)]
     await node.run("nft", firewall(CLUSTER, node))
     assert await reached(neighbor, *closed, *kept) == closed + kept
     await node.run("nft", private(CLUSTER, node))
     assert await reached(neighbor, *closed, *kept) == kept
-    assert "-" not in await answers(node.inside("kairos0"), "10.1.0.1:5432", "10.1.0.1:32000")
+    assert set(await answers(neighbor, *closed)) == {"refused"}
+    assert len(await reached(node.inside("kairos0"), "10.1.0.1:5432", "10.1.0.1:32000")) == 2
 
-    await node.run("nft", private(CLUSTER, node, ["22 }; flush ruleset", True, 70000]))
-    assert await reached(neighbor, *closed, *kept) == kept[1:]
-    await node.run("nft", private(CLUSTER, node, None))  # a master of 0.3.0
-    assert await reached(neighbor, *closed, *kept) == [f"{node.ipv4}:32000", *kept]
+    # The next agent loads what nft lists, until it knows its role.
+    listed = (await node.run("nft", "list table inet kairos_firewall")).stdout
+    node.path("/run/listed").write_text(f"delete table inet kairos_firewall\n{listed}")
+    await node.run("nft", "-f", "/run/listed")
+    assert await reached(neighbor, *closed, *kept) == kept
+
+
+async def test_an_open_port_leads_to_no_cluster_ip_and_a_provider_is_no_private_network(node, neighbor):
+    await shell(node, "ip address add 100.64.0.1/24 dev eth0")
+    await shell(neighbor, "ip address add 100.64.0.2/24 dev eth0")
+    ports = ("100.64.0.1:5432", "100.64.0.1:31000", "10.43.0.7:5432")
+    cluster = replace(CLUSTER, policy=Policy(closes_kubernetes=False, open_ports=OpenPorts(internet=("5432",))))
+    await node.run("nft", cluster.script([LanAddress("eth0", "100.64.0.1")], "eth0"))
+    await shell(neighbor, "ip route replace 10.43.0.0/16 via 100.64.0.1")
+    assert await answers(neighbor, *ports) == ["other-cni", "-", "-"]
+    await node.run("nft", firewall(cluster, node))  # behind a router, these may come from Tailscale
+    assert await reached(neighbor, *ports[:2]) == list(ports[:2])
+
+
+async def test_only_a_card_that_carries_pods_without_a_tunnel_leads_to_them(node, neighbor):
+    cluster = replace(CLUSTER, inbound=replace(CLUSTER.inbound, ports=("22/tcp", "8000/tcp")))
+    targets = (f"{node.ipv4}:22", f"{node.ipv4}:8000", "10.42.0.2:8000", "fd42::2:8000", "10.1.0.2:8000")
+    card = OpenCard(reason="--node-ip", interface="eth0", ports=("22/tcp",))
+    await node.run("nft", firewall(replace(cluster, open_cards=(card,)), node))
+    assert await answers(neighbor, *targets) == ["node", "refused", "-", "-", "-"]
+    await node.run("nft", firewall(replace(cluster, open_cards=(replace(card, routes_pods=True),)), node))
+    assert await answers(neighbor, *targets) == ["node", "refused", "other-cni", "other-cni", "-"]
 
 
 async def test_private_keeps_other_containers_ports_and_replies_through_a_second_subnet_router(node, neighbor):
@@ -273,17 +303,10 @@ async def test_without_nft_the_doctor_names_a_port_that_a_pod_has(lab):
 
 
 @pytest.mark.thorough
-async def test_a_restart_opens_no_node_port_and_leaves_nothing_in_the_way_of_an_older_agent(lab):
+async def test_a_stopped_agent_leaves_nothing_in_the_way_of_an_older_agent(lab):
     install_engine(lab)
     node = await lab.add("node")
     (agent,) = await launch([node], Network.new(1), dns=True, apps={"private": True})
     await eventually(lambda: node.run("nft", "list", "table", "inet", "kairos_reserved_vpn"), 120)
-    await eventually(lambda: node.run("grep", "-qF", "[]", "/var/lib/kairos/private-ports"), 120)
     await agent.stop(signal.SIGTERM)
     assert "dport 53 " not in (await node.run("nft", "list", "ruleset")).stdout
-
-    await shell(node, "nft flush ruleset", "rm -r /var/lib/kairos/ledger")  # so that no master's list is known
-    await node.start("sh", "-c", "stdbuf -oL nft monitor rules > /run/rules")
-    await agent.start()
-    await eventually(lambda: node.run("grep", "-q", "kairos_apps restrict.*drop", "/run/rules"), 120)
-    assert "proto-dst" not in node.path("/run/rules").read_text()

@@ -199,8 +199,8 @@ async def test_a_restricted_guest_reaches_only_its_allowed_destinations(lab: Lab
     for target in (pod, lan, internet):
         await phone.run("ip", "route", "add", target.partition(":")[0], "dev", f"wg{phone.machine_id[:8]}")
     https, api, ssh = ({f"{ipv4}:{port}", f"{ipv6}:{port}"} for port in (443, 6443, 22))
-    default = {*https, f"{ipv4}:30080"}
-    everything = {*default, *api, *ssh, pod, lan, internet}
+    default = https
+    everything = {*default, f"{ipv4}:30080", *api, *ssh, pod, lan, internet}
 
     async def expect(wanted: set[str]) -> None:
         async def holds() -> bool:
@@ -212,7 +212,7 @@ async def test_a_restricted_guest_reaches_only_its_allowed_destinations(lab: Lab
     assert await pings(phone, ipv4)
     assert await pings(phone, ipv6)
     assert await pings(node, own), "replies pass"
-    assert "phone may reach: nodes:53,80,443,30000-32767\n" in (await node.run("kairos", "vpn", "peers")).stdout
+    assert "phone may reach: nodes:53,80,443\n" in (await node.run("kairos", "vpn", "peers")).stdout
 
     await node.run(*add, "--allow", "all")
     await expect(everything)

@@ -50,7 +50,7 @@ export function openPhone() {
   const allow = h("input", { required: true, value: "default", autocomplete: "off", autocapitalize: "none",
     pattern: "(?! *$)[a-z0-9.:,\\/ \\[\\]\\-]+", title: "At least one rule. Separate rules by spaces" }); // no quotes, because the rules become part of a shell command
   const fields = [h("label", null, "Name", name), h("label", null, "May reach", allow),
-    hint("“default” is ping, DNS, HTTP, HTTPS and NodePorts on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
+    hint("“default” is ping, DNS, HTTP and HTTPS on every node. Add rules such as nodes:22, 192.168.1.0/24 or internet, separated by spaces."),
     hosts.length > 0 && h("label", null, "Admitted by", via)];
   open("Add a phone", about, form(fields, "Continue", () => attempt(() => admit(name.value, via.value, allow.value.split(" ").filter(Boolean)))));
   name.select();

@@ -32,6 +32,7 @@ from kairos_fleet.apply.limits import OwnReader
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_consequences import Consequences, find_consequences, names_of
 from kairos_fleet.cli.apply_effect import check_effect, cluster_settings_of
+from kairos_fleet.cli.apply_exposure import exposure_lines
 from kairos_fleet.cli.apply_losses import Changes, Losses, find_losses
 from kairos_fleet.cli.apply_plan import plan_changes
 from kairos_fleet.cli.apply_reset import after_reset, layers_before_reset
@@ -167,7 +168,7 @@ def _plan(
     changes = plan_changes(remote, values, own)  # first, because it asks all machines at once
     consequences = find_consequences(cluster_settings_of(client.machines()), definition, values, own)
     consequences.refuse()
-    return changes, consequences
+    return changes, replace(consequences, exposure=exposure_lines(client.api, values, own))
 
 
 def _ordered_by(consequences: Consequences, losses: Losses, proposal: Proposal) -> Proposal:

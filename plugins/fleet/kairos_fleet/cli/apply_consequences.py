@@ -30,12 +30,13 @@ _TOGETHER = (Effect.RESTART_ALL, Effect.PROCEDURE)
 class Consequences:
     """The changes for each machine's Kubernetes. `is_known` is False if the engine cannot tell.
 
-    `has_files` is True if a file of `p2p.files` changes.
+    `has_files` is True if a file of `p2p.files` changes. `exposure` has the lines on what becomes reachable.
     """
 
     changes: Mapping[Machine, Sequence[SettingChange]] = field(default_factory=dict)
     is_known: bool = False
     has_files: bool = False
+    exposure: Sequence[str] = ()
 
     @property
     def restarts_workers(self) -> bool:
@@ -63,7 +64,7 @@ class Consequences:
 
     def lines(self, machines: Sequence[Machine]) -> list[str]:
         """Return a line of the plan for each effect. `machines` are those whose settings change."""
-        lines = [f"The agent restarts on {names_of(machines)}."]
+        lines = [*self.exposure, f"The agent restarts on {names_of(machines)}."]
         restarted = [each for each, changes in self.changes.items() if changes]
         masters = [each for each in restarted if each.is_master]
         has_workers = not all(each.is_master for each in self.changes)
@@ -102,7 +103,7 @@ def find_consequences(
     shared = {name: each.shown for name, each in (definition.shared or {}).items()}
 
     def changes(machine: Machine, own: OwnValues) -> Sequence[SettingChange] | None:
-        before, after = (_in_force(each, own) for each in values[machine])
+        before, after = (in_force(each, own) for each in values[machine])
         return settings.changes(
             MachineChange(
                 before=before, after=after, is_master=machine.is_master, version=machine.kubernetes, shared=shared
@@ -135,7 +136,8 @@ def names_of(machines: Sequence[Machine]) -> str:
     return ", ".join(each.name for each in machines[:SHOWN]) + more
 
 
-def _in_force(applied: Values, own: OwnValues) -> dict[str, Any]:
+def in_force(applied: Values, own: OwnValues) -> dict[str, Any]:
+    """Return a machine's settings by name, with the applied ones over those of its own files."""
     values = dict(own)
     for name, value in read_values({".".join(key): text for key, text in applied.items()}).items():
         is_combined = isinstance(value, list) and isinstance(own.get(name), list)
