@@ -25,7 +25,7 @@ async def reached(cluster):
     """Return which connections to the laptop work: a pod's, and the node's to a web server and to NFS."""
     [node] = cluster.masters
     url = f"http://{cluster.laptop.ipv4}"
-    found = {"pod"} if await cluster.in_pod(node, f"wget -qT5 -O- {url}:{WEB}/ || true") else set()
+    found = {"pod"} if await cluster.in_pod(node, f"timeout 5 wget -Y off -qO- {url}:{WEB}/ || true") else set()
     for name, port in (("node", WEB), ("nfs", NFS)):
         if not (await node.machine.run("curl", "-sm5", "--noproxy", "*", f"{url}:{port}/", check=False)).code:
             found.add(name)
