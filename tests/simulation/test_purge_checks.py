@@ -209,3 +209,13 @@ async def give_up_two_masters_in_a_row(lab, has_key):
 @pytest.mark.parametrize("has_key", [False, pytest.param(True, marks=pytest.mark.thorough)])
 def test_no_master_is_given_up_a_moment_after_another_has_stopped_or_begun_to_leave(has_key):
     run(give_up_two_masters_in_a_row, has_key)
+
+
+async def purge_two_masters_at_once(lab):
+    _, *masters = await form(lab, 3, 3, has_key=False)
+    purges = [each.machine.run("kairos", "uninstall", "--purge", "--yes", check=False) for each in masters[:2]]
+    assert any("no quorum" in done.stderr for done in await asyncio.gather(*purges))
+
+
+def test_one_of_two_purges_at_the_same_time_is_refused():
+    run(purge_two_masters_at_once)

@@ -13,7 +13,7 @@ import contextlib
 import io
 import sys
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 from ipaddress import ip_address
@@ -26,6 +26,8 @@ from kairos_app.api.status import MachineDocument, StatusDocument
 from kairos_app.cli.loss_handlers import warn_of_losses
 from kairos_app.cli.machines.removal_checks import Removal, find_removal, master_refusal, warn_of_erasure
 from kairos_app.cli.output import printable
+from kairos_app.cli.progress import confirm
+from kairos_app.control.master_roll_call import PURGE_KEY
 from kairos_app.control.removal import describe_removal
 from kairos_app.health.summary import MachineState
 from kairos_app.install.purge import is_purging
@@ -82,11 +84,35 @@ def check_purge(purge: Purge) -> None:
             _check_saved_state(purge, state)
 
 
-def check_purge_again(purge: Purge) -> None:
-    """Repeat the check without its output. Another master may have stopped while the command asked its question."""
-    if not purge.force:
-        with contextlib.redirect_stderr(io.StringIO()):
-            check_purge(purge)
+def confirm_purge(purge: Purge, *, yes: bool) -> None:
+    """Check the purge, and ask the user. Raises ControlError.
+
+    The check is repeated after the question, because another master may have stopped meanwhile.
+    """
+    if not yes:
+        check_purge(purge)
+        confirm("Remove it?", yes=False)
+    with _announced(purge.api), contextlib.redirect_stderr(sys.stderr if yes else io.StringIO()):
+        check_purge(purge)
+
+
+@contextlib.contextmanager
+def _announced(api: str) -> Iterator[None]:
+    """Tell the other masters not to count on this one, unless the block fails."""
+    client = ApiClient(api)
+    path: tuple[str, ...] = ()
+    with contextlib.suppress(KairosError):  # they do not count on an agent that does not answer
+        me = client.status()["me"]
+        if me["role"] and Role(me["role"]).is_master:
+            path = ("ledger", "values", PURGE_KEY.format(me["peer"]))
+            client.put(int(time.time()), *path)
+    try:
+        yield
+    except BaseException:
+        if path:
+            with contextlib.suppress(KairosError):
+                client.delete(*path)
+        raise
 
 
 async def _has_own_kubernetes(purge: Purge) -> bool:

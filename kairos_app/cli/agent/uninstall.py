@@ -12,7 +12,7 @@ import click
 
 from kairos_app.api.agent_address import DEFAULT_ENDPOINTS
 from kairos_app.cli.agent.engine import configuration, configured_engine
-from kairos_app.cli.agent.purge_checks import Purge, check_purge, check_purge_again
+from kairos_app.cli.agent.purge_checks import Purge, confirm_purge
 from kairos_app.cli.agent.start import DEFAULT_RUN
 from kairos_app.cli.local_commands import check_selected_cluster
 from kairos_app.cli.progress import confirm, yes_option
@@ -106,10 +106,7 @@ def uninstall(  # noqa: PLR0913 - one parameter for each option
         config, plugins = configuration(agent.configs if agent else ())
         api = DEFAULT_ENDPOINTS[0]  # another endpoint could be the agent of another machine
         plan = Purge(api=api, state=state, agents_state=agents_state, config=config, plugins=plugins, force=force)
-        check_purge(plan)
-        confirm("Remove it?", yes=yes)
-        if not yes:
-            check_purge_again(plan)
+        confirm_purge(plan, yes=yes)
     elif agent and root == HERE and _warn_of_lost_vpn(agent):
         confirm("Remove the agent anyway?", yes=yes)
     done = trial_service.uninstall(is_agent=False) if running else []
