@@ -59,6 +59,13 @@ class Bucket:
         index = self._newest(mirror, uid, "volumes")
         return frozenset(parse_backup(each["record"]["text"]) for each in (index.content["backups"] if index else ()))
 
+    def stores(self, mirror: Mirror, uid: str) -> dict[str, frozenset[StoredBackup]]:
+        """Return all backups in the copy, under a name that changes with its prefix and with each rebuild."""
+        index = self._newest(mirror, uid, "datastore")
+        entries = index.content["backups"] if index else ()
+        of_cluster = {StoredBackup(time=each["time"], id=each["id"]) for each in entries}
+        return {f"{mirror.prefix} {self._network}": self.volume_backups(mirror, uid) | of_cluster}
+
     def _newest(self, mirror: Mirror, uid: str, kind: str) -> Index | None:
         first = f"{mirror.prefix}/{cluster_directory(uid)}"
         own = [each for each, owner in self._owners.items() if owner == self._network and each.startswith(first)]

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Sequence
 from kairos_testing.agents import REST
 from kairos_testing.lifecycle.image_recovery import confirm_images, repair_images
 from kairos_testing.lifecycle.invariants import problems_of
+from kairos_testing.lifecycle.losses import confirm_losses
 from kairos_testing.lifecycle.model import Violation
 from kairos_testing.lifecycle.notifications import add_destination, asks_for_senders
 from kairos_testing.lifecycle.observation import Observation
@@ -79,7 +80,7 @@ async def check(world: World) -> None:
             await add_destination(world)
             has_chosen_senders = True
             history = []
-        elif is_steady and (name := _forgotten_departure(world, seen)):
+        elif is_steady and (name := await _forgotten_departure(world, seen)):
             del model.departures[name]
             await _follow(world, ["node", "remove", name])
             history = []
@@ -91,6 +92,7 @@ async def check(world: World) -> None:
         elif problems and (now - progressed > _patience(world, seen) or now - began > world.longest_wait):
             raise Violation("\n".join(problems))
         await asyncio.sleep(min(max(world.pause, REST * (now - asked)), 5 * POLL))  # less often on a busy host
+    confirm_losses(model, seen)
     confirm_volumes(world, seen)
     await confirm_images(world, seen)
     await create_pods(world)
@@ -104,21 +106,25 @@ def _end_allowances(world: World) -> None:
     model.may_need_repair = False
     model.is_just_restored = False
     model.recent.clear()
+    model.checked_outputs = len(world.terminal.outputs)
     if not model.tolerates_halt:
         model.left_with = {name: each for name, each in model.left_with.items() if name in world.absent}
     for host in world.live:
         host.checked_starts = len(world.engine.starts(host.machine))
 
 
-def _forgotten_departure(world: World, seen: Observation) -> str:
+async def _forgotten_departure(world: World, seen: Observation) -> str:
     """Return a machine whose Node a restore has brought back after the ledger forgot its `kairos leave`, or "".
 
-    It looks like one that has been offline for a day, and lost-master.md says to remove it.
+    It looks like one that has been offline for a day, so Kairos must advise its removal. The status names no
+    command while several machines are offline, but the doctor does.
     """
     for name, left_at in world.model.departures.items() if world.model.is_just_restored else ():
         is_forgotten = name not in world.hosts and time.monotonic() - left_at > DAY
         if is_forgotten and any(each["name"] == name and not each["alive"] for each in seen.members):
-            return name
+            advice = [await world.terminal.read("doctor")] if world.absent or len(world.model.departures) > 1 else []
+            if any(f"kairos node remove {name}" in each for each in (*seen.complaints, *advice)):
+                return name
     return ""
 
 

@@ -20,7 +20,7 @@ from kairos_testing.lifecycle.adapter import processes
 from kairos_testing.lifecycle.archives import write_tree
 from kairos_testing.lifecycle.foreign_files import changed_files, mount_busy_volume, place_files
 from kairos_testing.lifecycle.spans import Span
-from kairos_testing.lifecycle.stored_backups import StoredBackup, read_backups
+from kairos_testing.lifecycle.stored_backups import StoredBackup, read_backups, read_cluster_backups
 
 CLUSTER = "lab"
 """The cluster's name on the laptop."""
@@ -121,6 +121,10 @@ class Host:
         """
         self._read_backups()
         return frozenset(each for each in self._backups if each.claim == claim)
+
+    def all_backups(self) -> frozenset[StoredBackup]:
+        """Return the backups of the cluster and of all volumes on the disk. Raises LabError or OSError if it is off."""
+        return read_backups(self.machine) | read_cluster_backups(self.machine)
 
     def _read_backups(self) -> None:
         if self.is_on:

@@ -23,6 +23,7 @@ from dataclasses import replace
 
 from kairos_testing.lifecycle.adapter import KubernetesProcess
 from kairos_testing.lifecycle.copies import backups_have_copies, warnings_about_copies
+from kairos_testing.lifecycle.losses import losses_are_named
 from kairos_testing.lifecycle.model import Definition, Model
 from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.outside_copy import (
@@ -201,6 +202,7 @@ _ABOUT_THE_OUTSIDE_COPY = (
 
 INVARIANTS: tuple[Invariant, ...] = (
     data_is_kept,
+    losses_are_named,
     volumes_have_their_data,
     backups_have_copies,
     images_have_two_holders,

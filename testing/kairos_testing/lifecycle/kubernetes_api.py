@@ -14,6 +14,7 @@ from kairos_testing.lifecycle.terminal import Terminal
 
 OBJECTS = "/api/v1/namespaces/default/configmaps"
 OBJECT_PREFIX = "item-"
+DEPLOYED_PREFIX = "deployed-"
 
 
 class ApiUnavailable(Exception):

@@ -6,7 +6,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from kairos_testing.lifecycle.stored_backups import StoredBackup
 from kairos_testing.small_s3 import BUCKET
+
+type KnownBackups = dict[tuple[str, str], dict[StoredBackup, frozenset[str]]]
+"""By place and claim: each backup that was ever seen, the oldest first, with the stores that had it last."""
 
 
 class Violation(Exception):
@@ -42,17 +46,30 @@ class Definition:
     master_pods: int | None = None
     worker_pods: int | None = None
     mirror: Mirror | None = None
+    has_manifest: bool = False
 
     def max_pods(self, *, is_master: bool) -> int | None:
         return self.master_pods if is_master else self.worker_pods
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Retention:
+    """Two numbers of `p2p.retention`. It is no part of the definition, because no restore may take it back."""
+
+    hourly: int = 24
+    daily: int = 7
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Contents:
-    """All that a backup brings back. `cordons` has the id of the disk that each cordoned Node had."""
+    """All that a backup brings back.
+
+    `cordons` has the id of the disk that each cordoned Node had. The `deployed` objects come from a manifest.
+    """
 
     definition: Definition
     objects: frozenset[str] = frozenset()
+    deployed: frozenset[str] = frozenset()
     colleagues: frozenset[str] = frozenset()
     cordons: Mapping[str, str] = field(default_factory=dict)
     claims: frozenset[str] = frozenset()
@@ -128,6 +145,9 @@ class Model:
     build: str = ""  # of Kairos, if the agents are services that run an archive
     sent: set[str] = field(default_factory=set)  # the versions of Kubernetes whose files an upgrade has sent
     backups: list[Backup] = field(default_factory=list)
+    retention: Retention = Retention()
+    known_backups: KnownBackups = field(default_factory=dict)
+    checked_outputs: int = 0  # the number of the commands that had ended at the last check
     volumes: dict[str, Volume] = field(default_factory=dict)  # by claim; a restore of the cluster keeps their data
     images: dict[str, Image] = field(default_factory=dict)  # by tag; a restore of the cluster keeps them
     revoked_colleagues: set[str] = field(default_factory=set)  # the ledger keeps them revoked after a restore

@@ -16,8 +16,8 @@ from kairos_testing.lifecycle.sequence import Move
 from kairos_testing.lifecycle.stateless_pods import create_pods, stored_pods
 from kairos_testing.lifecycle.steps.backups import until_formed
 from kairos_testing.lifecycle.steps.objects import create_object
+from kairos_testing.lifecycle.time_faults import HOUR
 from kairos_testing.lifecycle.world import World
-from kairos_testing.lifecycle.years import DAY
 
 NETWORK_ID = "neighbour"
 
@@ -71,12 +71,11 @@ class Neighbour:
     async def unaffected_by(self, move: Move) -> AsyncIterator[None]:
         """Raise Violation if the status has shown a problem during the context, or if anything differs after it."""
         began = time.time()
-        watch = asyncio.create_task(self._first_problems())
+        watch = asyncio.create_task(self._first_problems(began))
         try:
             yield
             is_shared = not (SHARED_FAULTS | SHARED_STEPS).isdisjoint((move.name, move.fault))
-            has_slept = time.time() - began > DAY  # days pass in jumps, after which its newest backup really is old
-            if watch.done() and not is_shared and not has_slept:
+            if watch.done() and not is_shared:
                 raise Violation(f"neighbour_is_unchanged: its status has shown {watch.result()}")
         finally:
             watch.cancel()
@@ -97,10 +96,12 @@ class Neighbour:
             raise Violation(f"neighbour_is_unchanged: {'; '.join(changed)}") from None
         require_no_crash(self._own)
 
-    async def _first_problems(self) -> list[str]:
-        while not (problems := await self._problems(SHARED_FINDINGS)):  # noqa: ASYNC110 - the status sends no events
+    async def _first_problems(self, began: float) -> list[str]:
+        while True:
+            has_slept = time.time() - began > HOUR  # days pass in jumps, after which its newest backup really is old
+            if problems := await self._problems(SHARED_FINDINGS | {"backup-too-old"} if has_slept else SHARED_FINDINGS):
+                return problems
             await asyncio.sleep(INTERVAL)
-        return problems
 
     async def _problems(self, ignored: Set[str] = frozenset()) -> list[str]:
         """Return the status' complaints, except those with these codes, and its work: an idle cluster has none."""

@@ -12,6 +12,13 @@ from kairos_testing.lifecycle.stored_backups import StoredBackup
 
 Row = Mapping[str, Any]
 
+INSIDE = "from the machines"
+OUTSIDE = "from the outside copy"
+"""The two places of backups."""
+
+type Stores = Mapping[str, frozenset[StoredBackup]]
+"""The backups in each readable disk or directory. Its name changes with each accident that may destroy some."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MachineView:
@@ -40,6 +47,7 @@ class ApiView:
     uid: str
     nodes: Mapping[str, Node]
     objects: frozenset[str] = frozenset()
+    deployed: frozenset[str] = frozenset()
     colleagues: frozenset[str] = frozenset()
 
 
@@ -95,6 +103,8 @@ class Observation:
     wrongly_evicted: frozenset[str] = frozenset()  # the machines that have lost a pod without a long outage
     changed_foreign_files: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by machine, also a former one
     outside_copy: OutsideCopyView | None = None  # once a step has set one up
+    backups: Mapping[str, Stores] = field(default_factory=dict)  # by place
+    plans: Sequence[str] = ()  # the output of the commands since the last check
 
 
 def members_of(status: Row | None) -> list[Row]:

@@ -42,6 +42,8 @@ RESTARTING_STEPS = (
     "apply-bad",
     "interrupt",
     "undo",
+    "retention",
+    "manifest",
     "during-rollout",
     "mirror",
     "mirror-restore",
@@ -90,9 +92,10 @@ async def play(  # noqa: PLR0913 - keyword options
     """Form a cluster, and play moves until one fails. Needs root. Raises LabError if no lab can be made.
 
     After a failure, the machines' logs are copied to the directory `logs`. `report` gets the transcript as it grows.
-    The faults in `NEEDS_VIRTUAL_TIME` and `OVERLAPPING` are left out. `conditions` are names in `CONDITIONS`.
+    The faults in `NEEDS_VIRTUAL_TIME` and `OVERLAPPING` are left out, and so is the step `new-addresses`.
+    `conditions` are names in `CONDITIONS`.
     """
-    moves = without(moves, (*NEEDS_VIRTUAL_TIME, *OVERLAPPING))
+    moves = without(moves, (*NEEDS_VIRTUAL_TIME, *OVERLAPPING, "new-addresses"))
     has_services = seed % SERVICES_EVERY == 0
     needs_restic = any(move.name.startswith(_WITH_VOLUMES) for move in moves)
     restic = str(await asyncio.to_thread(fetch_restic)) if needs_restic else ""

@@ -24,15 +24,24 @@ from kairos_testing.lifecycle.bucket import Bucket
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.inbox import Notifications
 from kairos_testing.lifecycle.key_files import authority_keys, files_with
-from kairos_testing.lifecycle.kubernetes_api import OBJECT_PREFIX, OBJECTS, ApiUnavailable, KubernetesApi
+from kairos_testing.lifecycle.kubernetes_api import (
+    DEPLOYED_PREFIX,
+    OBJECT_PREFIX,
+    OBJECTS,
+    ApiUnavailable,
+    KubernetesApi,
+)
 from kairos_testing.lifecycle.model import Contents, Definition, Model, Violation, data_file
 from kairos_testing.lifecycle.observation import (
+    INSIDE,
+    OUTSIDE,
     ApiView,
     MachineView,
     Node,
     Observation,
     OutsideCopyView,
     Row,
+    Stores,
     VolumeView,
     complaints_of,
     members_of,
@@ -284,6 +293,8 @@ class World:
             wrongly_evicted=self._wrongly_evicted(),
             changed_foreign_files={host.name: host.changed_foreign_files() for host in self.every_host},
             outside_copy=await self._outside_copy(status) if is_settled else None,
+            backups=self._backups() if is_settled else {},
+            plans=self.terminal.outputs[self.model.checked_outputs :],
             members=members,
             complaints=complaints_of(status),
             findings=status["findings"] if status else (),
@@ -311,6 +322,15 @@ class World:
                 created = datetime.fromisoformat(volume["metadata"]["creationTimestamp"]).timestamp()
                 found[claim] = VolumeView(node=node, data=data, backups=backups, created=created)
         return found
+
+    def _backups(self) -> dict[str, Stores]:
+        disks = {}
+        for host in self.live:
+            accidents = host.rollbacks + len(host.full_disks.spans()) + len(self.zeroed_files)
+            with suppress(LabError, OSError):  # it is rebooting
+                disks[f"{host.disk} {accidents}"] = host.all_backups()
+        mirror = self.model.definition.mirror
+        return {INSIDE: disks, OUTSIDE: self.bucket.stores(mirror, self.model.uid) if self.bucket and mirror else {}}
 
     async def _outside_copy(self, status: Row) -> OutsideCopyView | None:
         bucket = self.bucket
@@ -371,10 +391,11 @@ class World:
             ]
         except ApiUnavailable as error:
             return str(error)
-        names = (each["metadata"]["name"] for each in objects)
+        names = [each["metadata"]["name"] for each in objects]
         return ApiView(
             uid=system["metadata"]["uid"],
             nodes=nodes_by_machine(nodes, self.model.kept_nodes),
             objects=frozenset(name for name in names if name.startswith(OBJECT_PREFIX)),
+            deployed=frozenset(name for name in names if name.startswith(DEPLOYED_PREFIX)),
             colleagues=frozenset(each["metadata"]["labels"]["kairos.io/user"] for each in accounts),
         )

@@ -15,8 +15,9 @@ from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.checking import check
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.kubernetes_api import OBJECTS
+from kairos_testing.lifecycle.model import Backup
 from kairos_testing.lifecycle.notifications import start_notifications
-from kairos_testing.lifecycle.steps import backups, operator_key, rebuilds, rollouts, volumes
+from kairos_testing.lifecycle.steps import addresses, backups, going_back, operator_key, rebuilds, rollouts, volumes
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
 
@@ -84,9 +85,23 @@ async def restore_elsewhere(world: World) -> Operation:
     return replace(operation, is_repair=True)
 
 
-async def _restoring(world: World, target: Host) -> Operation:
+async def restore_retention(world: World) -> Operation:
+    """A cluster goes back to a backup from before its retention was raised, and keeps the later backups."""
+    [master], _ = await _form(world)
+    return await _restoring(world, master, await going_back.raise_retention(world))
+
+
+async def change_addresses(world: World) -> Operation:
+    """Three masters have got other addresses, so etcd starts again from the data of one."""
+    await _form(world, masters=3, workers=0)
     await backups.back_up(world)
-    backup = world.model.backups[-1]
+    await addresses.move_masters(world)
+    return Operation(words=addresses.RESTORE, has_happened=world.has_ready_master, needs_backup=False, is_repair=True)
+
+
+async def _restoring(world: World, target: Host, backup: Backup | None = None) -> Operation:
+    await backups.back_up(world)
+    backup = backup or world.model.backups[-1]
 
     async def record() -> None:
         world.model.restore(backup.contents)
@@ -257,6 +272,17 @@ async def undo_apply(world: World) -> Operation:
     return await _undoing(world, "settings", apply)
 
 
+async def unset_manifest(world: World) -> Operation:
+    """A manifest that has replaced a shorter one is removed from `p2p.files`, and its objects stay."""
+    [master], _ = await _form(world)
+    await going_back.extend_manifest(world)
+
+    async def is_removed() -> bool:
+        return master.is_on and not master.machine.path(going_back.MANIFEST).exists()
+
+    return Operation(words=going_back.removal_of_manifest(world).words, has_happened=is_removed, target=master)
+
+
 def _rolling_out(world: World, change: rollouts.Change) -> Operation:
     async def record() -> None:
         rollouts.record_change(world, change)
@@ -334,6 +360,8 @@ async def _changing_secret(world: World, *words: str) -> Operation:
 OPERATIONS: dict[str, Callable[[World], Awaitable[Operation]]] = {
     "restore": restore,
     "restore-elsewhere": restore_elsewhere,
+    "restore-retention": restore_retention,
+    "new-addresses": change_addresses,
     "rebuild": rebuild,
     "move-master": move_master,
     "grow": grow,
@@ -346,6 +374,7 @@ OPERATIONS: dict[str, Callable[[World], Awaitable[Operation]]] = {
     "undo-kubernetes": undo_kubernetes,
     "apply": apply,
     "undo-apply": undo_apply,
+    "unset-manifest": unset_manifest,
     "rotate": rotate,
     "replace-key": replace_key,
 }

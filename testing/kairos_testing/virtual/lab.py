@@ -27,6 +27,9 @@ _DIRECTORIES = ("/etc/kairos", "/etc/rancher", "/var/lib/kairos", "/var/log", "/
 _VOLATILE = ("/run", "/proc", "/tmp")
 _BOOT_TIME = (5.0, 30.0)
 
+_MOVED = 150
+"""The number above which machines get their later addresses."""
+
 
 class VirtualLab(Lab):
     """Simulated machines on one LAN. `kairos_testing.virtual.run` creates it."""
@@ -46,6 +49,14 @@ class VirtualLab(Lab):
         self.machines.append(machine)
         await machine.power_on()
         return machine
+
+    def change_address(self, machine: Machine) -> None:
+        """Give a machine that is off an address that none has had, as a DHCP server may."""
+        number = max(_MOVED, *(each.link.host for each in self.machines)) + 1
+        computer = kernel.computers.pop(machine.ipv4)
+        machine.link.host = number
+        machine.ipv4 = computer.address = ipv4_of(number)
+        kernel.computers[machine.ipv4] = computer
 
     async def skip(self, seconds: float) -> None:
         """At the next quiet moment, move all clocks forward, as if all machines were frozen together."""

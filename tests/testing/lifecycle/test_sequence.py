@@ -13,15 +13,15 @@ from kairos_testing.lifecycle.runner import shrink
 from kairos_testing.lifecycle.sequence import pairs_of, without
 from kairos_testing.lifecycle.steps import STEPS
 
-SEEDS = [generate(seed, 12) for seed in range(1, 133)]
+SEEDS = [generate(seed, 12) for seed in range(1, 154)]
 
 
-def test_132_seeds_of_twelve_steps_make_every_step_follow_every_step():
+def test_153_seeds_of_twelve_steps_make_every_step_follow_every_step():
     assert {sum(move.name in STEPS for move in moves) for moves in SEEDS} == {12}
     assert set().union(*map(pairs_of, SEEDS)) == set(product(STEPS, STEPS))
 
 
-def test_132_seeds_have_every_fault_and_disturb_every_step():
+def test_153_seeds_have_every_fault_and_disturb_every_step():
     moves = [move for moves in SEEDS for move in moves]
     assert {move.name for move in moves} == {*STEPS, *BETWEEN}
     assert {move.fault for move in moves} == {"", *DURING, *OVERLAPPING}

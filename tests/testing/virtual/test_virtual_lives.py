@@ -42,6 +42,23 @@ def test_a_life_keeps_the_invariants(runner, seed):
     assert not result.failure, result.describe()
 
 
+@pytest.mark.thorough
+def test_backups_and_objects_outlast_new_addresses_and_the_return_to_earlier_settings(runner):
+    result = play_virtual(runner, 1, moves("manifest:5 mirror:1 retention:2 grow:1 new-addresses:2"))
+    assert not result.failure, result.describe()
+
+
+async def restore_the_lower_retention(lab):
+    with mock.patch("kairos_fleet.recovery.definition.keeping_limits", lambda layers, *_: (layers, [])):
+        return await play_in(await new_world(lab, 1, is_verbose=False), 1, moves("retention:2"))
+
+
+@pytest.mark.thorough
+def test_a_life_fails_if_a_restore_takes_the_retention_back(runner):
+    failure = runner.run(restore_the_lower_retention).result.failure
+    assert failure.startswith("losses_are_named: the backup "), failure
+
+
 def test_a_cluster_without_internet_is_upgraded_grows_and_is_rebuilt(runner):
     result = play_virtual(runner, 1, moves("upgrade-kubernetes:1 add:2 drill:1"), conditions=["offline"])
     assert not result.failure, result.describe()

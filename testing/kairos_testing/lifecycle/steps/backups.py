@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from kairos_testing.lifecycle import membership
 from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import Host
-from kairos_testing.lifecycle.model import Backup
+from kairos_testing.lifecycle.model import Backup, Retention, Violation
 from kairos_testing.lifecycle.steps.objects import create_object
 from kairos_testing.lifecycle.world import World
 
@@ -82,6 +82,7 @@ async def start_again(world: World, backup: Backup) -> Host:
     await membership.switch_off(world, *lost, loses_disk=True)
     world.absent.clear()
     world.model.sent.clear()
+    world.model.retention = Retention()  # no machine is left that knows it
     is_laptop_lost = world.random.random() < 0.5
     is_ledger_lost = is_laptop_lost and not world.shares_token
     if is_ledger_lost:
@@ -174,19 +175,16 @@ async def _any_backup(world: World) -> Backup:
     return world.model.backups[-1]
 
 
-async def _is_unlisted_member(world: World, host: Host) -> bool:
-    """Return True for a lost master that the status omits, because a restore days later has deleted its Node."""
-    removal = None if host.is_on else await world.laptop.get("machines", host.name, "removal")
-    return removal is not None and removal["state"] == "present" and not removal["alive"]
-
-
 async def clear_away(world: World, lost: list[Host]) -> None:
     """Let reinstalled machines take over, and remove the lost ones that the cluster still waits for."""
-    dead = {each["name"]: each["state"] for each in await world.members() if not each["alive"]}
+    dead = {each["name"] for each in await world.members() if not each["alive"]}
     for host in lost:
         if host.is_on and host.name in dead:
             await membership.take_over(world, host)
-        elif dead.get(host.name, "removed") != "removed" or await _is_unlisted_member(world, host):
+        elif host.name in dead:
             await membership.remove(world, host)
         elif not host.is_on:
+            removal = await world.laptop.get("machines", host.name, "removal")
+            if removal is not None and removal["state"] == "present":
+                raise Violation(f"the status omits {host.name}, which is still a member")
             await membership.forget(world, host)

@@ -18,7 +18,7 @@ from kairos_testing.lifecycle.commands import perform
 from kairos_testing.lifecycle.hosts import Host
 from kairos_testing.lifecycle.image_recovery import confirm_images
 from kairos_testing.lifecycle.invariants import data_is_kept, images_have_two_holders
-from kairos_testing.lifecycle.model import Backup, Mirror, Violation
+from kairos_testing.lifecycle.model import Backup, Mirror, Retention, Violation
 from kairos_testing.lifecycle.observation import Observation
 from kairos_testing.lifecycle.other_clusters import SIDE_BY_SIDE, WatchedCluster
 from kairos_testing.lifecycle.steps import backups, outside_copy, volumes
@@ -221,6 +221,7 @@ async def _form_new_network(world: World, copy: Copy, hosts: Sequence[Host]) -> 
     file = await world.laptop.machine.run(*command, env=world.terminal.environment, timeout=world.patience)
     world.network = replace(world.network, token=yaml.safe_load(file.stdout)["p2p"]["network_token"])
     world.model.sent.clear()
+    world.model.retention = Retention()  # the backup's own counts, which may be this one
     world.api.forget_kubeconfig()
     await membership.start_bridge(world)
     is_in_copy = world.engine.is_kept_by_cluster

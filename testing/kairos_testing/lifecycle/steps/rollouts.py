@@ -38,7 +38,7 @@ async def upgrade_kubernetes(world: World) -> None:
     if world.random.random() < 0.3:
         too_new = f"v1.{minor_of(world.model.definition.version) + 2}.0"
         await world.refuse("upgrade", "kubernetes", too_new, *change.words[3:])
-    await _complete(world, change)
+    await complete(world, change)
 
 
 async def upgrade_kairos(world: World) -> None:
@@ -89,7 +89,7 @@ async def _reboot_after_updates(world: World) -> None:
 
 async def apply(world: World) -> None:
     """A setting is applied to all machines or to one role, or all but those of the outside copy are removed."""
-    await _complete(world, await settings_change(world))
+    await complete(world, await settings_change(world))
 
 
 async def apply_bad(world: World) -> None:
@@ -99,7 +99,7 @@ async def apply_bad(world: World) -> None:
     before = await world.fingerprint()
     last = await world.rollout("settings")
     is_disturbed = world.fault is not None
-    outcome = await attempt(world, "apply", _file(world, settings), "--yes", seconds=6)
+    outcome = await attempt(world, "apply", settings_file(world, settings), "--yes", seconds=6)
     rollout = await world.rollout("settings")
     if not outcome.code:
         await check(world)  # it names the damage, if there is any
@@ -173,7 +173,7 @@ async def undo(world: World) -> None:
         if model.undoable:
             break
         upgrade = upgrade_change(world, is_minor=world.random.random() < 0.6)
-        await _complete(world, await settings_change(world) if upgrade.result == model.definition else upgrade)
+        await complete(world, await settings_change(world) if upgrade.result == model.definition else upgrade)
         await check(world)
     world.fault = fault
     kind = world.random.choice(sorted(model.undoable))
@@ -221,18 +221,18 @@ async def settings_change(world: World, roles: tuple[str, ...] = ("", "master", 
     if role != "master":
         definition = replace(definition, worker_pods=count)
     selection = ("--role", role) if role in ("master", "worker") else ()
-    file = _file(world, world.engine.max_pods_settings(count))
+    file = settings_file(world, world.engine.max_pods_settings(count))
     return Change("settings", ("apply", file, *selection, "--yes"), definition)
 
 
-def _file(world: World, settings: Sections) -> str:
+def settings_file(world: World, settings: Sections) -> str:
     file = world.new_path("change.yaml")
     file.write_text(yaml.safe_dump(dict(settings), default_flow_style=True, width=1000))
     world.terminal.note(f"  {file.name}: {file.read_text().strip()}")
     return str(file)
 
 
-async def _complete(world: World, change: Change) -> None:
+async def complete(world: World, change: Change) -> None:
     await roll_out(world, change.kind, *change.words, seconds=_TURN[change.kind] * len(world.live))
     record_change(world, change)
 
