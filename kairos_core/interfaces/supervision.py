@@ -4,6 +4,7 @@ import asyncio
 import logging
 from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, ClassVar, Protocol
 
 from kairos_core.errors import KairosError
@@ -140,9 +141,10 @@ class Supervisor:
         self.start(name, run)
 
     def start(self, name: str, run: Run) -> None:
-        """Run a function as a part, unless a part with this name has been started."""
+        """Run a function as a part, unless a part with this name has been started, or the job is stopping."""
         if name not in self._started:
-            self._tasks.create_task(self.keep_running(name, run))
+            with suppress(RuntimeError):  # a peer's request may ask for a part while the others are being cancelled
+                self._tasks.create_task(self.keep_running(name, run))
             self._started.add(name)
 
     def has_started(self, name: str) -> bool:

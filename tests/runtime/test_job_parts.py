@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kairos_core import Finding, Metric, NetworkError, Severity
-from kairos_core.interfaces.supervision import RELAPSE, RELAPSE_OF_BUG, RUN_AGAIN, JobWithParts
+from kairos_core.interfaces.supervision import RELAPSE, RELAPSE_OF_BUG, RUN_AGAIN, JobWithParts, Supervisor
 from kairos_core.runtime.jobs import JobRunner
 from kairos_testing.jobs import FakeJobHost
 
@@ -169,3 +169,16 @@ async def test_a_part_is_created_once_and_only_when_it_is_needed(pass_time):
         await pass_time(3 * RUN_AGAIN)
         [wind] = created
         assert wind.runs > 1
+
+
+async def test_a_part_that_a_request_needs_while_the_job_stops_is_not_run(tmp_path):
+    ran = asyncio.Event()
+
+    async def run():
+        ran.set()
+
+    async with asyncio.TaskGroup() as tasks:
+        supervisor = Supervisor("job", FakeJobHost(tmp_path), tasks)
+    supervisor.start("late", run)
+    await asyncio.sleep(0)
+    assert not ran.is_set()
