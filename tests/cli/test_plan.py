@@ -78,7 +78,7 @@ def test_kairos_plan_shows_the_firewall_rules_only_when_they_take_effect(tmp_pat
     assert elastic.stdout.endswith("6443/tcp stays open at 192.168.1.110\n")
     assert "Firewall" in planned(tmp_path, P2P).stdout
     for outside in ("args: [--node-ip=192.168.1.7]", "replace_args: true, args: [--disable=traefik]"):
-        assert "Firewall" not in planned(tmp_path, f"{P2P}k3s: {{{outside}}}\n").stdout
+        assert "other nodes also connect as" in planned(tmp_path, f"{P2P}k3s: {{{outside}}}\n").stdout
     without_vpn = planned(tmp_path, f"{text}    use: false\n")
     assert "Firewall" not in without_vpn.stdout
     assert "p2p.vpn.firewall has no effect" in without_vpn.stderr

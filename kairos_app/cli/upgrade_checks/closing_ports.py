@@ -6,7 +6,7 @@ ports with flags such as --node-ip. The owner decides on such a port by putting 
 
 import asyncio
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import NamedTuple
@@ -149,7 +149,7 @@ def _of_kubernetes(node: UpgradedNode, ports: PortFilter) -> Iterator[Use]:
         yield from (Use(port, Reach.INTERNET) for port in ports.inbound.api)
 
 
-def is_blocked(connection: Connection, ports: PortFilter, own: dict[str, str]) -> bool:
+def is_blocked(connection: Connection, ports: PortFilter, own: Mapping[str, str]) -> bool:
     """Return True if the firewall would block the client of a connection. `own` has the interface of each address."""
     port = f"{connection.port}/tcp"
     if not includes(ports.ports, port):
@@ -158,7 +158,7 @@ def is_blocked(connection: Connection, ports: PortFilter, own: dict[str, str]) -
         return False
     vpn = [ip_network(each) for each in ports.vpn_networks]
     peer = connection.peer
-    if ip_address(peer).is_loopback or peer in own or _is_in(peer, [*vpn, *ports.networks]):
+    if ip_address(peer).is_loopback or peer in own or _is_in(peer, vpn) or _is_in(peer, ports.networks):
         return False
     if _is_in(connection.address, vpn):  # from a guest, or from another site's LAN
         return False
