@@ -65,7 +65,7 @@ def _gone(
     holders: Mapping[StoredBackup, Set[str]], held: Set[StoredBackup], stores: Set[str], retention: Retention
 ) -> list[StoredBackup]:
     """Return the missing ones among the newest backups, and those of each recent day that has lost all of its own."""
-    newest_first = list(reversed(holders))
+    newest_first = list(holders)[::-1]
     recent = newest_first[: max(0, retention.hourly - UNSEEN_BACKUPS)]
     days = list(dict.fromkeys(each.time // DAY for each in newest_first))[: retention.daily - UNSEEN_DAYS]
     empty_days = set(days) - {each.time // DAY for each in held}
