@@ -158,9 +158,8 @@ def is_blocked(connection: Connection, ports: PortFilter, own: Mapping[str, str]
         return False
     vpn = [ip_network(each) for each in ports.vpn_networks]
     peer = connection.peer
-    if ip_address(peer).is_loopback or peer in own or _is_in(peer, vpn) or _is_in(peer, ports.networks):
-        return False
-    if _is_in(connection.address, vpn):  # from a guest, or from another site's LAN
+    is_inside = peer in own or ip_address(peer).is_loopback or _is_in(peer, [*vpn, *ports.networks])
+    if is_inside or _is_in(connection.address, vpn):  # the latter from a guest, or from another site's LAN
         return False
     for card in ports.open_cards:
         is_on_card = card.interface in ("", own.get(connection.address)) and includes(card.ports, port)
