@@ -35,7 +35,23 @@ async def test_a_mirror_deletes_only_its_own_expired_backups(network, tmp_path):
     for record in records:
         mirror_directory.store(nas, record, boss.store.path(record.blob), RetentionSettings())
     assert {path.stem[-8:] for path in directory.glob("*.age")} == {"mine", *(each.id for each in records[2:])}
-    assert len(list(directory.iterdir())) == 2 * (RetentionSettings().hourly + 1)
+    assert len(list(directory.glob("*.*"))) == 2 * (RetentionSettings().hourly + 1)
+
+
+async def test_only_a_machine_that_has_had_the_mirrors_retention_lowers_it(network, tmp_path):
+    [boss] = await network.with_master()
+    long = RetentionSettings(hourly=10)
+    short = RetentionSettings(hourly=1)
+
+    def count_after(time, retention, once_had=None):
+        record = boss.record(time=time)
+        mirror_directory.store(tmp_path, record, boss.store.path(record.blob), retention, once_had=once_had)
+        return len(list(tmp_path.glob("kairos-*/*.age")))
+
+    assert [count_after(time, long) for time in (1, 2)] == [1, 2]
+    assert [count_after(time, short) for time in (3, 4)] == [3, 4]
+    assert count_after(5, short, once_had=long) == 1
+    assert count_after(6, short) == 1
 
 
 async def test_a_damaged_copy_is_never_kept_and_an_existing_one_is_repaired(network, tmp_path):
@@ -71,7 +87,7 @@ async def test_records_without_their_files_make_no_backup_expire(network, tmp_pa
     for record in lost:
         next(tmp_path.glob(f"kairos-*/*-{record.id}.age")).unlink()
     mirror_directory.store(tmp_path, last, boss.store.path(last.blob), RetentionSettings())
-    assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*")} == {first.id, last.id}
+    assert {path.stem[-8:] for path in tmp_path.glob("kairos-*/*.*")} == {first.id, last.id}
 
 
 async def test_the_backups_of_a_lost_cluster_with_a_higher_generation_displace_no_new_one(network, tmp_path):

@@ -1,7 +1,7 @@
 """Which backups the copy outside the cluster keeps."""
 
+from kairos_fleet.backup.highest_retention import HighestRetention
 from kairos_fleet.offsite.copy import Entry, kept_entries
-from kairos_fleet.offsite.highest_retention import HighestRetention
 
 from kairos_sdk.offsite.retention import CopyRetention
 from kairos_sdk.retention import RetentionSettings
@@ -20,7 +20,7 @@ def test_the_last_backup_before_an_upgrade_stays_although_older_entries_have_the
 
 def after_start(directory, own, stored):
     """Return the settings with which a machine writes to a copy whose index has the `stored` ones."""
-    highest = HighestRetention(directory, own)
+    highest = HighestRetention(directory / "highest.json", own)
     highest.load()
     return own.at_least(stored.to_json(), once_had=highest.value)
 

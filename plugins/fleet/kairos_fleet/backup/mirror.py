@@ -12,10 +12,14 @@ from itertools import islice
 from kairos_core import Finding, JobHost, KairosError, Severity
 from kairos_core.cluster.machine_names import safe_name
 from kairos_fleet.backup.backups import Backups
+from kairos_fleet.backup.highest_retention import HighestRetention
 from kairos_fleet.backup.record import Record
 from kairos_sdk.errors import OperationError, OutageError
+from kairos_sdk.host.blocking import finish_in_thread
+from kairos_sdk.offsite.retention import CopyRetention
 from kairos_sdk.offsite_owner import copy_owner
 from kairos_sdk.peers.entries import publish_entry
+from kairos_sdk.retention import RetentionSettings
 from kairos_sdk.service.supervisor import complete_program
 from kairos_sdk.text import clean
 
@@ -49,11 +53,15 @@ async def keep_mirror(backups: Backups) -> None:
     if not backups.settings.mirror:
         _report(host, "")
         return
+    holdings = backups.holdings
+    highest = HighestRetention(holdings.directory / "highest-mirror-retention.json", CopyRetention(holdings.retention))
+    await finish_in_thread(highest.load)
     async for _ in host.changes():
         seen.update()
         while (record := seen.best()) and record.blob != copied and any(map(seen.is_reachable, seen.holders(record))):
             try:
-                await _copy(backups, record)
+                await _copy(backups, record, highest.value.counts)
+                await finish_in_thread(highest.note_write)
                 copied = record.blob
                 _report(host, "")
             except OutageError as error:  # the directory needs no repair
@@ -91,10 +99,10 @@ def mirror_findings(host: JobHost) -> list[Finding]:
     return findings
 
 
-async def _copy(backups: Backups, record: Record) -> None:
+async def _copy(backups: Backups, record: Record, once_had: RetentionSettings) -> None:
     file = await backups.fetch(record.blob, (*record.holders, record.master))
     owner = copy_owner(backups.host, record.scope)
-    retention = json.dumps(asdict(backups.holdings.retention))
+    retention = json.dumps([asdict(backups.holdings.retention), asdict(once_had)])
     arguments = (backups.settings.mirror, json.dumps(record.to_json()), str(file), retention, owner)
     command = (sys.executable, "-P", "-m", "kairos_fleet.backup.mirror_directory", *arguments)
     code, _, errors = await complete_program(*command, timeout=TIMEOUT)

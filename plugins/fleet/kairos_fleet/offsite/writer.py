@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 
 from kairos_core import KairosError
 from kairos_fleet.backup.backups import Backups
+from kairos_fleet.backup.highest_retention import HighestRetention
 from kairos_fleet.backup.record import Record
 from kairos_fleet.offsite.cluster_file import fingerprint_of_files, is_sealed_by
 from kairos_fleet.offsite.copy import Copy, Outcome, possible_breaks
 from kairos_fleet.offsite.expectation import TOPIC
-from kairos_fleet.offsite.highest_retention import HighestRetention
 from kairos_fleet.offsite.report import MAX_TEXT, Report
 from kairos_fleet.offsite.setup_files import SetupFiles
 from kairos_sdk.host.blocking import finish_in_thread
@@ -68,7 +68,8 @@ class Writer:
         self._settings = with_index_key(settings, backups.host)
         self._cluster_uid = cluster_uid
         holdings = backups.holdings
-        self._highest = HighestRetention(holdings.directory, CopyRetention(holdings.retention, settings.keep_all))
+        own = CopyRetention(holdings.retention, settings.keep_all)
+        self._highest = HighestRetention(holdings.directory / "highest-retention.json", own)
         self._copied: Record | None = None
         self._queue = WriterQueue(self._host, TOPIC, settings, longest_pause=LAST_RETRY)
         self._report = replace(Report.from_json(self._queue.entry), destination=clean(settings.destination, MAX_TEXT))

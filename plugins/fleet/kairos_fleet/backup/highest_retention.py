@@ -1,4 +1,4 @@
-"""Remembers the highest retention that this machine has had since it last wrote to the outside copy. Calls block.
+"""Remembers the highest retention that this machine has had since it last wrote to a copy. Calls block.
 
 Only that lets it tell a number that the user has lowered from one that it has never seen raised.
 """
@@ -15,8 +15,8 @@ from kairos_sdk.offsite.retention import CopyRetention
 class HighestRetention:
     """`own` are the present settings. Disk errors are ignored, because the copy then only keeps more."""
 
-    def __init__(self, directory: Path, own: CopyRetention) -> None:
-        self._file = directory / "highest-retention.json"
+    def __init__(self, file: Path, own: CopyRetention) -> None:
+        self._file = file
         self._own = own
         self.value = own
 
