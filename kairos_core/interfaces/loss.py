@@ -91,6 +91,9 @@ class LossHandler:
     def plan(self, loss: Loss) -> None:
         """Print what will be saved from a machine, and what will be lost. Change nothing."""
 
+    def plan_without_node(self, loss: Loss) -> None:
+        """Print what is lost if only the machine's Node is deleted. The machine stays, and no `save` follows."""
+
     def save(self, loss: Loss) -> None:
         """Save what is on a machine, after the operator has agreed. An error stops the removal."""
 

@@ -12,7 +12,7 @@ from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.bridges.arrivals import ARRIVAL_TIMEOUT
 from kairos_app.cli.examples import examples
 from kairos_app.cli.group import CommandGroup
-from kairos_app.cli.loss_handlers import key_holder_reason, plan_loss, recover, save_before_loss
+from kairos_app.cli.loss_handlers import key_holder_reason, plan_loss, plan_loss_of_node, recover, save_before_loss
 from kairos_app.cli.machines.leave import wait_until_left
 from kairos_app.cli.machines.removal_checks import (
     Removal,
@@ -249,6 +249,8 @@ def replace(  # noqa: PLR0913 - one parameter for each option
             lines = _replacement_plan(client, plan, will_restore=loss.will_restore)
             click.echo("\n".join(map(printable, (*lines, *_keys_on_disk(loss), *drain.plan()))))
             plan_loss(loss)
+            if plan["successor_node"] and not plan["is_in_place"]:
+                plan_loss_of_node(Loss(api=api, peer=plan["successor"], will_restore=loss.will_restore))
         warn_of_activities(client, [plan["peer"], plan["successor"]])
         if not dry_run:
             confirm(f"Replace {_label(plan)}?", yes=yes)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout
 from typing import Any
 
 import click
@@ -11,6 +13,7 @@ from kairos_app.api.client import ApiClient
 from kairos_app.cli.activities import warn_of_activities
 from kairos_app.cli.diagnosis.status_text import machine_names
 from kairos_app.cli.group import CommandGroup
+from kairos_app.cli.loss_handlers import plan_loss_of_node
 from kairos_app.cli.machines.removal_checks import (
     Removal,
     check_new_master,
@@ -26,6 +29,7 @@ from kairos_app.cli.progress import ignore_budgets_option, yes_option
 from kairos_app.health.words import machine_words
 from kairos_core.cluster.machine_lookup import other_cluster_message
 from kairos_core.errors import ControlError
+from kairos_core.interfaces.loss import Loss
 from kairos_core.model import Role
 
 _FIELDS = ("name", "peer", "role", "address", "alive")
@@ -100,7 +104,7 @@ def set_role(  # noqa: PLR0913 - one parameter for each option
     removal = find_removal(client, peer)
     drain = find_drain(client, _drained_node(removal, wish), ignore_budgets=ignore_budgets)
     if removal and _deletes_node(removal, wish):
-        _check_and_plan(client, removal, wish, drain.plan())
+        _check_and_plan(client, api, removal, wish, drain.plan())
         confirm_on_terminal(f"Set the role of {node} to {wish}?", yes=yes or dry_run)
     if removal and wish != "auto" and Role(wish).is_master and not removal["is_master"]:
         check_new_master(api, removal["peer"], node)
@@ -141,7 +145,7 @@ def _deletes_node(removal: Removal, wish: str) -> bool:
     return wish == Role.NONE and bool(removal["node"])
 
 
-def _check_and_plan(client: ApiClient, removal: Removal, wish: str, obstacles: Sequence[str]) -> None:
+def _check_and_plan(client: ApiClient, api: str | None, removal: Removal, wish: str, obstacles: Sequence[str]) -> None:
     """Print what a role that deletes the machine's Node does. Raises ControlError if the cluster needs the machine."""
     if refusal := master_refusal(removal, "leave" if wish == Role.NONE else "demote"):
         raise ControlError(refusal)
@@ -153,6 +157,9 @@ def _check_and_plan(client: ApiClient, removal: Removal, wish: str, obstacles: S
         lines += node_lines(client, removal, "make its local volumes unavailable until it is a worker")
         lines.append("  - erase Kubernetes on the machine, which then joins as a worker with a new Node")
     click.echo("\n".join(map(printable, (*lines, *obstacles))), err=True)
+    if wish == Role.NONE:
+        with redirect_stdout(sys.stderr):
+            plan_loss_of_node(Loss(api=api, peer=removal["peer"]))
     warn_of_activities(client, [removal["peer"]])
 
 

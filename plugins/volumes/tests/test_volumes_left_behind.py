@@ -5,6 +5,7 @@ from types import SimpleNamespace
 import pytest
 from kairos_volumes.catalog.backups import Backup
 from kairos_volumes.cli import volumes_left_behind
+from kairos_volumes.cli.loss_handler import VolumesLossHandler
 from kairos_volumes.cluster.health import facts_of, problem_of
 from kairos_volumes.volume import Volume
 
@@ -29,7 +30,7 @@ def plan(monkeypatch, capsys):
             outside={"claims": [[claim, 1, 1, 1] for claim in outside]},
         )
         monkeypatch.setattr(volumes_left_behind, "VolumeClient", lambda _: client)
-        volumes_left_behind.describe_volumes(Loss(api=None, peer=OWNER, **loss))
+        VolumesLossHandler().plan_without_node(Loss(api=None, peer=OWNER, **loss))
         [line] = capsys.readouterr().out.splitlines()
         return line
 
