@@ -50,20 +50,21 @@ class Deployed:
 
 
 class DeployedManifests:
-    """The text that counts as deployed, by the name of its Addon. Like an Addon, an entry outlives its file."""
+    """The text that counts as deployed, by the name of its Addon, or with k0s by its path. It outlives its file."""
 
     def __init__(self, state: Path) -> None:
         self._file = state / RECORD
 
     def get(self, path: str) -> Deployed:
         """Return the entry for a manifest, which may be empty. Raises OSError."""
-        return self._load().get(addon_of(path), Deployed())
+        return self._load().get(addon_of(path) or path, Deployed())
 
     def save(self, path: str, deployed: Deployed) -> None:
         """Replace the entry for a manifest. Raises OSError."""
         entries = self._load()
-        if entries.get(addon_of(path)) != deployed:
-            entries[addon_of(path)] = deployed
+        key = addon_of(path) or path
+        if entries.get(key) != deployed:
+            entries[key] = deployed
             content = json.dumps({name: asdict(each) for name, each in entries.items()}).encode()
             write_whole(self._file, content)
             keep_copy(self._file, content)

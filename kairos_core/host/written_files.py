@@ -14,7 +14,7 @@ import logging
 import os
 import stat
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -44,15 +44,16 @@ class WrittenFiles:
         self._record = state / RECORD
         self._own_places = (state, *map(Path, config_paths))
 
-    def converge(self, files: Sequence[MachineFile]) -> None:
-        """Write these files, and remove the others that Kairos has written. Raises EngineError."""
+    def converge(self, files: Sequence[MachineFile], held: Collection[str] = ()) -> None:
+        """Write these files, except at the `held` paths. Remove the others that Kairos wrote. Raises EngineError."""
         wanted = last_by_path(files)
         for path in self._load().keys() - wanted.keys():
             with _errors(f"remove {path}"):
                 self._remove(path)
         for file in wanted.values():
-            with _errors(f"write {file.path}"):
-                self._write(file)
+            if file.path not in held:
+                with _errors(f"write {file.path}"):
+                    self._write(file)
 
     def add_missing(self, files: Sequence[MachineFile]) -> None:
         """Write those of the files that do not exist. Raises EngineError."""
