@@ -154,3 +154,25 @@ async def start_the_writer_from_an_old_disk(lab):
 
 def test_the_outside_copy_keeps_its_retention_until_the_user_lowers_it():
     run(start_the_writer_from_an_old_disk)
+
+
+async def take_the_arguments_back(lab):
+    cluster = await Cluster.form(lab, 1)
+    flag = "--etcd-snapshot-retention=30"
+    await cluster.kairos("backup", "create")
+    earlier = json.loads(await cluster.kairos("backup", "list", "--json"))[0]["id"]
+    await cluster.apply({"k3s": {"args": [flag, "--kubelet-arg=max-pods=200"]}})
+
+    for command in (("rollout", "undo"), ("apply", "--reset"), ("restore", earlier, "--force")):
+        assert flag in await cluster.kairos(*command, "--yes")
+        await cluster.until_ready()
+        applied = await cluster.kairos("apply")
+        assert flag in applied
+        assert "max-pods" not in applied
+
+    assert "deletes its snapshots" in await cluster.kairos("apply", "--unset", "k3s.args", "--dry-run")
+    assert "depend on the role" in await cluster.apply({"p2p": {"retention": {"daily": 90}}}, "--role=master", code=1)
+
+
+def test_the_retention_of_k3s_goes_down_only_by_a_plan_that_names_it():
+    run(take_the_arguments_back)

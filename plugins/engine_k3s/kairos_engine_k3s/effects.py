@@ -129,6 +129,8 @@ def _removal(name: str) -> SettingChange:
         return SettingChange(name, effect, "it stays on the Node until you remove it with kubectl")
     if name in ("--docker", "--container-runtime-endpoint", "--snapshotter", "--node-name", "--with-node-id"):
         return SettingChange(name, effect, flag_of(name).consequence)
+    if name in ("--etcd-snapshot-retention", "--etcd-s3-retention"):
+        return SettingChange(name, effect, "k3s deletes its snapshots beyond the default number")
     return SettingChange(name, Effect.RESTART if effect is Effect.REFUSAL else effect)
 
 

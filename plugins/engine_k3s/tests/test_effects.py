@@ -39,6 +39,7 @@ def of_flags(before: Sequence[str], after: Sequence[str], **more: Any) -> Sequen
         ([], ["--disable=gateway-api-crd"], Effect.BACKUP, "deletes the Helm release of the Gateway API"),
         ([], ["--disable=mesh"], Effect.BACKUP, "deletes the manifest mesh, all its objects"),
         ([], ["--etcd-snapshot-restrictions=all"], Effect.RESTART, ""),
+        (["--etcd-snapshot-retention=30"], [], Effect.BACKUP, "deletes its snapshots"),
         (["--misspelt"], [], Effect.RESTART_ALL, ""),
         ([], [ENCRYPTION], Effect.PROCEDURE, "all Secrets are rewritten"),
         ([ENCRYPTION], [f"{ENCRYPTION}=false"], Effect.REFUSAL, "unreadable"),

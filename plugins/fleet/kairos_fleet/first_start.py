@@ -16,6 +16,7 @@ from kairos_core.host.written_files import WrittenFiles
 from kairos_core.system.files import is_present
 from kairos_fleet.definition.record import KUBERNETES, SETTINGS, Definition
 from kairos_fleet.definition.restoring import Staged, put_files_back, read_staged
+from kairos_fleet.definition.snapshot_retention import with_present_retention
 from kairos_fleet.files import OUTDATED, write_file
 from kairos_fleet.messages import ask
 from kairos_fleet.rollout.order import Mode
@@ -123,7 +124,9 @@ async def _adopt(fleet: Fleet, cluster: ClusterInfo, plan: NodePlan, *, was_mast
         await finish_in_thread(put_files_back, masters, staged, replaces=True)
     if staged or (is_master and (plan.join or plan.rejoin)):
         if (theirs := staged.master_settings if staged else await fleet.definitions.ask_masters()) is not None:
-            if not staged:
+            if staged:
+                theirs = with_present_retention(theirs, await asyncio.to_thread(masters.effective))
+            else:
                 await fleet.new_masters.fetch_files(theirs)
             await finish_in_thread(partial(masters.take_over, theirs, may_move=staged is not None))
     elif not (is_master and (definition.number or was_master)):

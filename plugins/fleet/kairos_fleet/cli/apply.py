@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -28,7 +28,7 @@ from kairos_fleet.apply.layers import (
     stack,
     with_successors,
 )
-from kairos_fleet.apply.limits import OwnReader
+from kairos_fleet.apply.limits import OwnReader, check_roles
 from kairos_fleet.apply.sealing import KIND
 from kairos_fleet.cli.apply_consequences import Consequences, find_consequences, names_of
 from kairos_fleet.cli.apply_effect import check_effect, cluster_settings_of
@@ -116,14 +116,14 @@ def _roll_out(
         _require_applied(layer.unset, old)
     definition = Definition.from_json(client.definition) or Definition()
     has_database = client.api.status().get("has_external_datastore") is True
-    for warning in check_effect(layer, definition, client.machines(), has_database=has_database):
-        click.echo(f"Warning: {printable(warning)}.", err=True)
+    _warn(check_effect(layer, definition, client.machines(), has_database=has_database))
     remote = RemoteClient(signer, PATIENCE)
     own = own_reader(remote)
     new = after_reset(None if stored is None else old, layer, remote, client.machines()) if reset else stack(old, layer)
     values = {each: (values_for(old, each), values_for(new, each)) for each in client.machines()}
     if not reset:
         refuse_dropped_flags(layer, values.values())
+    _warn(check_roles(old, new, client.machines()))
     changes, consequences = _plan(client, remote, definition, values, own)
     reinstalled = {}
     if is_listing := not (layer.values or layer.unset or reset):
@@ -158,6 +158,11 @@ def _roll_out(
         }
         for machine, lines in changes.items()
     ]
+
+
+def _warn(warnings: Iterable[str]) -> None:
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}.", err=True)
 
 
 def _plan(

@@ -14,9 +14,11 @@ from kairos_app.doctor.partial_config import SettingText
 from kairos_core import ControlError
 from kairos_fleet.apply.layers import Layer, Selector, is_below, stack
 from kairos_fleet.apply.limits import keeping_limits, limits_of
+from kairos_fleet.apply.snapshot_flags import ARGS, keeping_snapshots
 from kairos_fleet.client.own_settings import own_reader
 from kairos_fleet.client.remote import RemoteClient
 from kairos_fleet.client.settings import FormerKeyError, open_layers
+from kairos_fleet.definition.snapshot_retention import has_retention
 from kairos_fleet.rollout.planning import Machine
 from kairos_fleet.settings import KEEP_ALL, LIMITS
 from kairos_sdk.errors import OperationError
@@ -30,12 +32,20 @@ def after_reset(
 ) -> list[Layer]:
     """Return what a reset leaves of some settings, with a new layer on top. `layers` is None if they are unknown."""
     present = _reported_limits(remote, machines) if layers is None else layers
-    kept, names = keeping_limits(kept_by_reset(present), present, machines, own_reader(remote))
+    own_of = own_reader(remote)
+    kept, names = keeping_limits(kept_by_reset(present), present, machines, own_of)
     for name in names:
         key = tuple(name.split("."))
         if key not in new.values and not is_below(key, new.unset):
             click.echo(f"The reset keeps {name}, because a lower value deletes backups. To remove it: --unset {name}")
-    return stack(kept, new)
+    result = stack(kept, new)
+    given = new.values[ARGS].yaml if ARGS in new.values else ""
+    if is_below(ARGS, new.unset) or has_retention(given):  # the user has decided, and the plan names the loss
+        return result
+    result, flags = keeping_snapshots(result, present, machines, own_of)
+    for flag in flags:
+        click.echo(f"The reset keeps {flag}, because a lower value deletes snapshots. To remove it: --unset k3s.args")
+    return result
 
 
 def _reported_limits(remote: RemoteClient, machines: Sequence[Machine]) -> list[Layer]:

@@ -10,6 +10,7 @@ from kairos_app.cli.signing import Signer
 from kairos_fleet.apply.layers import Layer, with_successors
 from kairos_fleet.apply.limits import keeping_limits
 from kairos_fleet.apply.manifests import documents_for, keeping_objects, manifests_in
+from kairos_fleet.apply.snapshot_flags import keeping_snapshots
 from kairos_fleet.cli.apply_consequences import find_consequences
 from kairos_fleet.cli.apply_effect import cluster_settings_of
 from kairos_fleet.cli.apply_losses import deployed_objects, find_losses
@@ -45,6 +46,8 @@ def undo_settings(client: RolloutClient, order: Order, options: Options) -> None
     remote = RemoteClient(signer, PATIENCE)
     own_of = own_reader(remote)
     layers, limits = keeping_limits(earlier, later, machines, own_of)
+    layers, flags = keeping_snapshots(layers, later, proposal.machines, own_of)
+    limits += flags
     layers, objects = keeping_objects(layers, later, _existing_objects(remote, machines, earlier, completed, later))
     details = [f"{name} stays, because a lower value deletes backups. To lower it: kairos apply" for name in limits]
     for path, names in objects.items():

@@ -17,6 +17,7 @@ from kairos_core import ControlError, PeerId, Snapshot
 from kairos_core.version import release_order
 from kairos_fleet.apply.layers import Layer, Values, is_below, with_successors
 from kairos_fleet.apply.limits import keeping_limits
+from kairos_fleet.apply.snapshot_flags import keeping_snapshots
 from kairos_fleet.client.own_settings import PATIENCE, own_reader
 from kairos_fleet.client.release_upload import send_release
 from kairos_fleet.client.remote import RemoteClient
@@ -322,8 +323,10 @@ class Rollback:
                 present.append(with_successors(open_layers(signer, target)[0], successors))
         kept = with_successors(layers, successors)
         for each in filter(None, present):
-            kept, names = keeping_limits(kept, each, machines, own_reader(RemoteClient(signer, PATIENCE)))
-            for name in names:
+            own_of = own_reader(RemoteClient(signer, PATIENCE))
+            kept, names = keeping_limits(kept, each, machines, own_of)
+            kept, flags = keeping_snapshots(kept, each, machines, own_of)
+            for name in (*names, *flags):
                 self._session.say(f"{name} stays as it is, because the backup's value would delete backups.")
         return kept
 
