@@ -75,7 +75,7 @@ class Refusals:
         entry = self._own_entry()
         if self._owners:
             entry["owners"] = self._owners
-        if entry != self._host.published(TOPIC).get(self._host.me.peer, {}):
+        if entry != self._host.cluster_entries(TOPIC).get(self._host.me.peer, {}):
             with suppress(NetworkError):  # the node reports a full ledger itself
                 self._host.publish(TOPIC, entry or None)
 
