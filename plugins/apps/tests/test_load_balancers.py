@@ -172,7 +172,7 @@ async def test_a_master_assigns_addresses_as_soon_as_it_becomes_the_acting_one(c
     cluster.host.online_masters = lambda: masters
     master = Master(cluster)
     stands_by = asyncio.Event()
-    master.mark_stale = stands_by.set
+    master.is_responsible = lambda: cluster.host.is_acting_master or stands_by.set()
     async with asyncio.TaskGroup() as tasks:
         work = tasks.create_task(master.run())
         await stands_by.wait()
