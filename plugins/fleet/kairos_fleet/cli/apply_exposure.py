@@ -9,8 +9,8 @@ from kairos_app.cli.output import printable
 from kairos_core import KairosError
 from kairos_core.model import API_PORT
 from kairos_fleet.apply.layers import Values, is_below
+from kairos_fleet.apply.limits import OwnReader
 from kairos_fleet.cli.apply_consequences import in_force, names_of
-from kairos_fleet.cli.apply_plan import OwnReader
 from kairos_fleet.rollout.planning import Machine
 from kairos_sdk.firewall.settings import SECTION, OpenPorts, Policy, Reach
 lazy from kairos_app.cli.kubeconfig import fetch_kubeconfig
