@@ -88,7 +88,10 @@ def nft_pieces(lines: list[list[str]]) -> Iterator[tuple[str, list[str]]]:
         elif words[0] == "chain":
             chain = f"{table} {words[1]}"
             yield f"nft {chain}", [f"nft flush chain {chain}", f"nft insert rule {chain} drop"]
-        else:
+        elif words[0] == "set":  # the kernel changes its elements
+            chain = ""
+            yield f"nft {table} set {words[1]}", []
+        elif chain and words != ["}"]:
             rule, _, handle = " ".join(words).partition(" # handle ")
             yield f"nft {chain} {rule}", [f"nft delete rule {chain} handle {handle}"] if handle else []
 
