@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from kairos_sdk.firewall.port_filter import FORMER_MARKER
 from kairos_testing.agents import CONFIG, Agent, Network, install_engine, until
 from kairos_testing.kubernetes.kubectl import eventually
 from kairos_testing.lab import Lab, LabError, Machine
@@ -32,6 +33,9 @@ class Photos(Job):
 def register_job(register):
     register("photos", Photos)
 """
+
+LEFT_BEHIND = {"kairos_isolation", "kairos_host_isolation", "kairos_apps"}
+"""The tables of a drill, and one of 0.9.0."""
 
 
 def tables_in_the_source() -> set[str]:
@@ -78,12 +82,16 @@ async def test_a_purge_leaves_no_table_and_only_the_users_files() -> None:
             if missing := [each for each in expected if not any(name.startswith(each) for name in present)]:
                 raise LabError(f"turn on the feature that loads {missing} in this test")
 
-        expected = tables_in_the_source()
-        assert len(expected) >= 6
+        expected = tables_in_the_source() - LEFT_BEHIND
+        assert len(expected) >= 5
         await eventually(has_every_table, 60)
         assert (state / "kairos-plugins/photos/first").exists()
         (state / "later.txt").touch()
         await agent.stop(signal.SIGKILL)
+        for marker in ("drill", FORMER_MARKER):
+            (state / marker).touch()
+        for name in LEFT_BEHIND:
+            await machine.run("nft", f"add table inet {name}")
 
         # The plugin is not installed for this command.
         await machine.run("kairos", "uninstall", "--purge", "--yes", "--state", STATE, timeout=90)
