@@ -190,6 +190,8 @@ async def test_serving_a_large_file_needs_little_memory(network) -> None:
     blob, stream = source.put(DATA * 16), await target.open_stream(source.peer, "fleet")
     source.tamper = lambda _: b""
     request = {"digest": blob.digest, "size": blob.size, "offset": 0, "length": blob.size}
+    first = await target.open_stream(source.peer, "fleet")
+    await source.blobs.serve(first.other, request)  # it starts threads and imports modules, which must not count
     tracemalloc.start()
     try:
         await source.blobs.serve(stream.other, request)
