@@ -17,7 +17,7 @@ SECTION = "p2p.open_ports"
 
 
 class Reach(IntEnum):
-    """Who may connect to a port. Each value includes the lower ones."""
+    """The sources that may connect to a port. Each value includes the lower ones."""
 
     VPN = 0
     PRIVATE = 1
@@ -105,7 +105,7 @@ class Policy:
 
     @property
     def applications(self) -> Reach:
-        """Who reaches an application's port that no list names."""
+        """The sources that reach an application's port if no list names it."""
         return {True: Reach.VPN, None: Reach.PRIVATE, False: Reach.INTERNET}[self.private]
 
     def reach(self, port: str, *, is_of_kubernetes: bool = False) -> Reach:

@@ -68,7 +68,7 @@ class Announcements:
         return None
 
     def is_of_cluster(self, record: Record) -> bool:
-        """Return False for a backup of a stranger, or of a competing cluster, whose master may be one of ours now."""
+        """Return False for a backup of a non-member, or of a competing cluster, whose master may be ours now."""
         cluster = self.cluster
         listed_id = record.listed_in.partition("-")[2]
         if cluster is not None and record.generation >= cluster.generation and listed_id not in ("", cluster.id):

@@ -44,7 +44,8 @@ def exposure_lines(api: ApiClient, values: Mapping[Machine, tuple[Values, Values
     try:
         ports, hosts = asyncio.run(_served(KubernetesClient(fetch_kubeconfig(api), "kairos")))
     except KairosError as error:
-        ports, hosts = [], []
+        ports = []
+        hosts = []
         lines.append(f"The Services and host names that become reachable cannot be listed: {error}")
     for (before, after), machines in groups.items():
         lines += describe_exposure(before, after, ports, hosts, names_of(machines))

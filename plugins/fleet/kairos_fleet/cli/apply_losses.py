@@ -28,7 +28,7 @@ _CONTENTS = {
     "CustomResourceDefinition": "A CustomResourceDefinition is deleted with all objects of its kind.",
     "HelmChart": "A HelmChart is deleted with all that it has installed.",
 }
-"""What else goes with an object, by its kind."""
+"""The data that is deleted with an object, by its kind."""
 
 _WITH_VOLUMES = (*_CONTENTS, "PersistentVolumeClaim", "PersistentVolume", "StatefulSet")
 
